@@ -18,8 +18,13 @@ global_defs {
     vrrp_rt_priority 50
     # With the 10 ms at a time that are the default the kernel kills it on a slow machine.
     vrrp_rlimit_rttime 1000000
-    # Neighbours that missed where the address is now are told again after a second.
+    # Neighbours that missed where the address is now are told again after a second,
+    # and every ten seconds from then on.
     vrrp_garp_master_delay 1
+    vrrp_garp_master_refresh 10
+    # Of two that have the address the one that yields says so, and the other tells the
+    # neighbours again. Else they go on sending to a machine that has it no more.
+    vrrp_higher_prio_send_advert true
     enable_script_security
     # With any other user "keepalived -t" of version 2.2 ends itself.
     script_user root

@@ -120,7 +120,7 @@ func newBalancers(t *testing.T) (sw network, all []*balancer) {
 		b.begin(ready)
 		b.startHAProxy()
 		b.yield("0")
-		router := b.inside("keepalived", "--vrrp", "--dont-fork", "--log-console", "--use-file="+b.file(Keepalived),
+		router := b.inside("keepalived", "--vrrp", "--dont-fork", "--log-console", "--log-detail", "--use-file="+b.file(Keepalived),
 			"--pid="+filepath.Join(t.TempDir(), "pid"), "--vrrp_pid="+filepath.Join(t.TempDir(), "vrrp"))
 		router.Stdout, router.Stderr = &b.log, &b.log
 		b.begin(router)
@@ -270,3 +270,42 @@ func TestRealVirtualIPFollowsHAProxy(t *testing.T) {
 	sw.run("bridge", "link", "set", "dev", holder.port, "state", "3")
 	until(t, "one of both yields", func() bool { return holder.holds() != other.holds() })
 }
+
+// hardware is the address of the machine's link.
+func (b *balancer) hardware() string {
+	return strings.Fields(b.run("ip", "-brief", "link", "show", "dev", "eth0"))[2]
+}
+
+// TestRealNeighboursFollowWhoStays: a holder that was silent for a moment, as while it reads its files
+// again, has not heard that another one took the address and told the neighbours so. When that one has
+// yielded, they are told again. Who speaks first afterwards is a matter of chance, hence the rounds.
+func TestRealNeighboursFollowWhoStays(t *testing.T) {
+	sw, holder, other := settledBalancers(t)
+	if holder.plan.Router.priority() < other.plan.Router.priority() {
+		holder.yield("1")
+		until(t, "the first in rank takes the virtual IP", only(other, holder))
+		holder.yield("0")
+		holder, other = other, holder
+	}
+	address := holder.plan.Router.Address.String()
+	sw.run("ip", "neighbour", "add", address, "dev", "sw0", "lladdr", "02:00:00:00:00:01", "nud", "stale")
+	sendsTo := func(b *balancer) func() bool {
+		return func() bool { return strings.Contains(sw.run("ip", "neighbour", "show", address), b.hardware()) }
+	}
+	for range 4 {
+		told := strings.Count(other.log.String(), announcement)
+		sw.run("bridge", "link", "set", "dev", holder.port, "state", "0")
+		until(t, "the other machine has told the neighbours twice", func() bool { return strings.Count(other.log.String(), announcement) >= told+2 })
+		until(t, "a neighbour sends to it", sendsTo(other))
+		sw.run("bridge", "link", "set", "dev", holder.port, "state", "3")
+		until(t, "it yields", only(holder, other))
+		yielded := time.Now()
+		until(t, "the neighbour sends to the holder", sendsTo(holder))
+		if took := time.Since(yielded); took > 3*time.Second {
+			t.Errorf("the neighbour sent to a machine without the address for %v", took)
+		}
+	}
+}
+
+// announcement is what keepalived logs as it tells the neighbours that the address is here.
+const announcement = "Sending/queueing gratuitous ARPs"
