@@ -26,7 +26,7 @@ const (
 // such a link stops all writes again and again, and may do so for ever: the followers
 // wait for longer than each break lasts, so that none of them is elected.
 type LinkWatch struct {
-	Port     int                 // of members among themselves
+	Port     uint16              // of members among themselves
 	Others   func() []netip.Addr // members, without this one
 	Patience time.Duration       // with an answer: half of an election's timeout
 	// Flaps is called when a quorum has just been found again, with those that answer.

@@ -2,6 +2,7 @@ package host
 
 import (
 	"context"
+	"encoding/binary"
 	"encoding/hex"
 	"errors"
 	"fmt"
@@ -16,6 +17,7 @@ import (
 	"time"
 
 	"github.com/vishvananda/netlink"
+	"github.com/vishvananda/netlink/nl"
 	"golang.org/x/sys/unix"
 )
 
@@ -113,24 +115,74 @@ func parseProcAddress(text string) (netip.AddrPort, bool) {
 // port being at either end, has left something unconfirmed that was sent to it more than
 // once. It is 0 for one that answers: kernels confirm what they get, also where the program
 // stands still or waits for a processor. See sock_diag(7) and TCP_INFO in tcp(7).
-func Silences(port int) (map[netip.Addr]time.Duration, error) {
-	connections, err := netlink.SocketDiagTCPInfo(unix.AF_INET)
-	if err != nil && !errors.Is(err, netlink.ErrDumpInterrupted) { // one that is missing is there the next time
+func Silences(port uint16) (map[netip.Addr]time.Duration, error) {
+	connections, err := connectionsAt(port)
+	if err != nil {
 		return nil, fmt.Errorf("cannot ask the kernel for TCP connections: %w", err)
 	}
 	silences := map[netip.Addr]time.Duration{}
 	for _, c := range connections {
-		id := c.InetDiagMsg.ID
-		peer, ok := netip.AddrFromSlice(id.Destination)
-		ours := int(id.SourcePort) == port || int(id.DestinationPort) == port
-		if !ok || !ours || c.TCPInfo == nil || c.InetDiagMsg.State != netlink.TCP_ESTABLISHED {
-			continue
-		}
 		var silence time.Duration
-		if c.TCPInfo.Unacked > 0 && c.TCPInfo.Retransmits > 0 {
-			silence = time.Duration(c.TCPInfo.Last_ack_recv) * time.Millisecond
+		if c.info.Unacked > 0 && c.info.Retransmits > 0 {
+			silence = time.Duration(c.info.Last_ack_recv) * time.Millisecond
 		}
-		silences[peer.Unmap()] = max(silences[peer.Unmap()], silence)
+		silences[c.peer] = max(silences[c.peer], silence)
 	}
 	return silences, nil
+}
+
+// connection is an established one of TCP.
+type connection struct {
+	peer netip.Addr
+	info unix.TCPInfo
+}
+
+// connectionsAt has the kernel choose those of IPv4 with port at either end. Package netlink can only
+// ask for all: a server has hundreds, which take ten times as long to read.
+func connectionsAt(port uint16) ([]connection, error) {
+	const bytecode = 1       // INET_DIAG_REQ_BYTECODE
+	head := make([]byte, 56) // struct inet_diag_req_v2
+	head[0], head[1], head[2] = unix.AF_INET, unix.IPPROTO_TCP, 1<<(netlink.INET_DIAG_INFO-1)
+	binary.NativeEndian.PutUint32(head[4:], 1<<netlink.TCP_ESTABLISHED)
+	request := nl.NewNetlinkRequest(nl.SOCK_DIAG_BY_FAMILY, unix.NLM_F_DUMP)
+	request.AddRawData(append(head, nl.NewRtAttr(bytecode, eitherPort(port)).Serialize()...))
+	answers, err := request.Execute(unix.NETLINK_INET_DIAG, nl.SOCK_DIAG_BY_FAMILY)
+	if err != nil && !errors.Is(err, netlink.ErrDumpInterrupted) { // one that is missing is there the next time
+		return nil, err
+	}
+	connections := make([]connection, len(answers))
+	for i, answer := range answers {
+		if connections[i], err = parseConnection(answer); err != nil {
+			return nil, err
+		}
+	}
+	return connections, nil
+}
+
+// eitherPort is a filter of linux/inet_diag.h. Each step says how many bytes further it goes on if it holds,
+// and if not; a socket passes that comes to the very end, and not beyond.
+func eitherPort(port uint16) []byte {
+	const jump, source, destination = 1, 11, 12 // INET_DIAG_BC_JMP, which never holds, _S_EQ and _D_EQ
+	step := func(code, holds byte, fails uint16) []byte {
+		return binary.NativeEndian.AppendUint16([]byte{code, holds}, fails)
+	}
+	operand := step(0, 0, port)
+	return slices.Concat(step(source, 8, 12), operand, step(jump, 4, 12), step(destination, 8, 12), operand)
+}
+
+// parseConnection reads a struct inet_diag_msg and what follows it.
+func parseConnection(answer []byte) (connection, error) {
+	const size, destination = 72, 24
+	if len(answer) < size {
+		return connection{}, fmt.Errorf("an answer has %d bytes, not %d", len(answer), size)
+	}
+	attributes, err := nl.ParseRouteAttrAsMap(answer[size:])
+	if err != nil {
+		return connection{}, err
+	}
+	c := connection{peer: netip.AddrFrom4([4]byte(answer[destination:]))}
+	info := make([]byte, unix.SizeofTCPInfo) // older kernels know less of it
+	copy(info, attributes[netlink.INET_DIAG_INFO].Value)
+	_, err = binary.Decode(info, binary.NativeEndian, &c.info)
+	return c, err
 }
