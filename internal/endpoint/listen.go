@@ -42,7 +42,7 @@ func (p *pool) listenIn(ctx context.Context) {
 			return
 		case <-tick.C:
 		}
-		now := moment{time.Now(), p.waiting()}
+		now := time.Now()
 		for _, m := range p.owing(now) {
 			m.ask()
 		}
@@ -52,19 +52,19 @@ func (p *pool) listenIn(ctx context.Context) {
 
 // owing lists the backends to check: those that owe somebody an answer, or all when one has for so long
 // that it may live and not work. Only beside the others can that be told from an election of etcd.
-func (p *pool) owing(now moment) []*member {
+func (p *pool) owing(now time.Time) []*member {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	var list []*member
 	for _, m := range p.members {
-		if m.awaited.at.IsZero() && len(p.members) > 1 && m.hangs(now.at) {
-			m.awaited, m.due, p.pressed = now, time.Time{}, now.at
+		if m.awaited.at.IsZero() && len(p.members) > 1 && m.hangs(now) {
+			m.awaited, m.due, p.pressed = p.moment(now), time.Time{}, now
 		}
-		if m.state == Healthy && m.owes(now.at) {
+		if m.state == Healthy && m.owes(now) {
 			list = append(list, m)
 		}
 	}
-	if p.pressed.Equal(now.at) {
+	if p.pressed.Equal(now) {
 		return slices.Clone(p.members)
 	}
 	return list
@@ -106,22 +106,22 @@ func (m *member) hangs(now time.Time) bool {
 
 // stuck takes their clients from the backends that do not work while another does. It may be a disk that hangs, and
 // etcd with it: who has asked there would wait for seconds.
-func (p *pool) stuck(now moment) []event {
+func (p *pool) stuck(now time.Time) []event {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	var events []event
 	for _, m := range p.members {
-		if m.awaited.at.IsZero() || !m.bound(now.at) || !p.outdone(m) || m.awaited.crowded(now, busy) {
+		if m.awaited.at.IsZero() || !m.bound(now) || !p.outdone(m) || m.awaited.crowded(p.moment(now), busy) {
 			continue
 		}
 		if m.due.IsZero() {
-			m.due = now.at.Add(leastHang + p.lag.worst(now.at))
+			m.due = now.Add(leastHang + p.lag.worst(now))
 		}
-		if now.at.Before(m.due) {
+		if now.Before(m.due) {
 			continue
 		}
 		m.awaited, m.idle = moment{}, true
-		m.stumble(now.at)
+		m.stumble(now)
 		if cut := m.drop(); len(cut) > 0 {
 			events = append(events, event{m.Backend, m.state, m.state, "its clients wait, and others work", cut})
 		}
@@ -160,6 +160,9 @@ type moment struct {
 	at     time.Time
 	waited time.Duration
 }
+
+// moment is that of now. It costs a look at a file, which is too much for each listenInterval.
+func (p *pool) moment(now time.Time) moment { return moment{now, p.waiting()} }
 
 // crowded tells whether processes had to wait for a processor for more than that share of the time from m until now.
 func (m moment) crowded(now moment, share float64) bool {

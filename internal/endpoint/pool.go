@@ -211,7 +211,7 @@ func (p *pool) tell(ctx context.Context, events []event) {
 func (p *pool) apply(m *member, r result, now time.Time) []event {
 	before := m.state
 	m.health = m.next(r.verdict, p.cfg.Fall, p.cfg.Rise, now)
-	judged := moment{now, p.waiting()}
+	judged := p.moment(now)
 	if m.judged.crowded(judged, taken) && now.Sub(m.since) < strainedFor {
 		// Every server says then at times that its etcd does not answer, and clients would be sent
 		// from one to the next. It counts from when there are processors again.

@@ -474,7 +474,7 @@ func TestHangingServerIsLeft(t *testing.T) {
 				var cut time.Duration
 				for time.Since(begun) < time.Second && cut == 0 {
 					wait(t.Context(), listenInterval)
-					now := moment{time.Now(), p.waiting()}
+					now := time.Now()
 					if p.tell(t.Context(), p.stuck(now)); p.connections()[0] == 0 {
 						cut = time.Since(begun)
 						break
