@@ -151,12 +151,9 @@ func (s *Spec) YAML() ([]byte, error) { return s.Annotated(nil) }
 // Annotated is YAML with comments, each above the field of its path, such as
 // "spec.network.pods" or "spec.nodes[2]". A path that the file does not have is an error.
 func (s *Spec) Annotated(comments map[string]string) ([]byte, error) {
-	full := *s
-	full.Spec.Nodes = slices.Clone(s.Spec.Nodes)
-	full.Default()
 	// JSON is YAML, in the order of the struct and under the names of its
 	// tags. What is left is to write it as people do.
-	compact, err := json.Marshal(full)
+	compact, err := s.compact()
 	if err != nil {
 		return nil, fmt.Errorf("cannot write spec: %w", err)
 	}
@@ -177,6 +174,14 @@ func (s *Spec) Annotated(comments map[string]string) ([]byte, error) {
 		return nil, fmt.Errorf("cannot write spec: %w", err)
 	}
 	return out.Bytes(), nil
+}
+
+// compact is the spec with its defaults as JSON, which takes a fraction of the time that YAML does.
+func (s *Spec) compact() ([]byte, error) {
+	full := *s
+	full.Spec.Nodes = slices.Clone(s.Spec.Nodes)
+	full.Default()
+	return json.Marshal(full)
 }
 
 // annotate puts the comments above the fields below n, and returns how many it had a

@@ -353,7 +353,7 @@ func (s *Spec) Elections() map[string]LeaderElection {
 // Digest tells one cluster.yaml from another. Specs that cannot be written have
 // none.
 func (s *Spec) Digest() string {
-	text, err := s.YAML()
+	text, err := s.compact()
 	if err != nil {
 		return ""
 	}

@@ -98,6 +98,9 @@ func (r Recent) Furthest(members []cluster.EtcdMember) (rtt time.Duration) {
 const (
 	metricsEvery  = 30 * time.Second
 	metricsWindow = time.Minute
+	// metricsFresh is how long a read is good enough for Recent. The page costs etcd some 10 ms, and who waits
+	// for a cluster asks several times a second.
+	metricsFresh = 2 * time.Second
 )
 
 // MetricsWatch knows what a member's metrics say of the last minute. Etcd
@@ -108,6 +111,7 @@ type MetricsWatch struct {
 
 	mu    sync.Mutex
 	reads []metricsRead // oldest first; the first may be older than the window
+	last  metricsRead   // of Recent
 }
 
 type metricsRead struct {
@@ -167,10 +171,28 @@ func (w *MetricsWatch) remember(r metricsRead) {
 	}
 }
 
-// Recent asks the member now. It is empty when nobody answers; what has no
+// fresh asks the member, unless it has answered within metricsFresh.
+func (w *MetricsWatch) fresh(ctx context.Context) (Metrics, error) {
+	w.mu.Lock()
+	last := w.last
+	w.mu.Unlock()
+	if time.Since(last.at) < metricsFresh {
+		return last.metrics, nil
+	}
+	m, err := w.read(ctx)
+	if err != nil {
+		return Metrics{}, err
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.last = metricsRead{at: time.Now(), metrics: m}
+	return m, nil
+}
+
+// Recent is at most two seconds old. It is empty when nobody answers; what has no
 // samples is 0.
 func (w *MetricsWatch) Recent(ctx context.Context) Recent {
-	now, err := w.read(ctx)
+	now, err := w.fresh(ctx)
 	if err != nil {
 		return Recent{}
 	}

@@ -45,6 +45,26 @@ func TestMetricsWatch(t *testing.T) {
 	})
 }
 
+// TestMetricsAreSpared: who asks ten times a second does not keep etcd busy.
+func TestMetricsAreSpared(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		reads := 0
+		w := &MetricsWatch{read: func(context.Context) (Metrics, error) {
+			reads++
+			return Metrics{Fsync: fsyncs(1, 0)}, nil
+		}}
+		for range 100 {
+			if w.Recent(t.Context()).FsyncP99 == 0 {
+				t.Fatal("it tells nothing")
+			}
+			<-time.After(100 * time.Millisecond)
+		}
+		if reads != 5 {
+			t.Errorf("etcd was asked %d times in ten seconds", reads)
+		}
+	})
+}
+
 func TestMetricsWatchOfASilentMember(t *testing.T) {
 	w := &MetricsWatch{read: func(context.Context) (Metrics, error) { return Metrics{}, errors.New("refused") }}
 	if got := w.Recent(t.Context()); got.FsyncP99 != 0 || got.PeerRTT != nil {
@@ -71,7 +91,9 @@ func TestReadMetrics(t *testing.T) {
 
 // TestPeerRTT: the furthest peer counts, as it was lately; and as it was before
 // when etcd has counted nothing new.
-func TestPeerRTT(t *testing.T) {
+func TestPeerRTT(t *testing.T) { synctest.Test(t, testPeerRTT) }
+
+func testPeerRTT(t *testing.T) {
 	rtts := func(near, far uint64) Histogram {
 		return Histogram{buckets: []bucket{{0.001, near}, {0.1, near + far}, {math.Inf(1), near + far}}}
 	}
@@ -81,14 +103,17 @@ func TestPeerRTT(t *testing.T) {
 	if got := w.Recent(t.Context()).Furthest(nil); got <= 50*time.Millisecond {
 		t.Errorf("with nothing new it is %v", got)
 	}
+	<-time.After(metricsFresh)
 	now = Metrics{PeerRTT: map[string]Histogram{"a": rtts(11, 0), "b": rtts(7, 5)}}
 	if got := w.Recent(t.Context()).Furthest(nil); got <= 0 || got > time.Millisecond {
 		t.Errorf("since then it is %v", got)
 	}
+	<-time.After(metricsFresh)
 	now = Metrics{PeerRTT: map[string]Histogram{"a": rtts(11, 0), "b": rtts(5, 50)}}
 	if got := w.Recent(t.Context()).Furthest([]cluster.EtcdMember{{ID: "a"}}); got <= 0 || got > time.Millisecond {
 		t.Errorf("without b, which was removed, it is %v", got)
 	}
+	<-time.After(metricsFresh)
 	now = Metrics{}
 	if got := w.Recent(t.Context()).Furthest(nil); got != 0 {
 		t.Errorf("without peers it is %v", got)

@@ -74,7 +74,7 @@ func (l *Lab) WaitLeft(ctx context.Context, name string) error {
 		if !l.isNode(name) {
 			return nil
 		}
-		status, err := l.Status(limited)
+		status, err := l.Power(limited)
 		if err != nil {
 			return err
 		}

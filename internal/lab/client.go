@@ -96,9 +96,13 @@ func (s Status) Reports() []cluster.NodeReport {
 }
 
 // Power is Status without what agents say: they are not asked, and one that hangs is not waited for.
-func (l *Lab) Power(ctx context.Context) (Status, error) {
+func (l *Lab) Power(ctx context.Context) (Status, error) { return l.statusAsking(ctx, "") }
+
+// statusAsking is Status with what the agent of one machine says, or of none: each has to probe all of its
+// components for that.
+func (l *Lab) statusAsking(ctx context.Context, machine string) (Status, error) {
 	var s Status
-	err := l.call(ctx, http.MethodGet, "/v1/status?agents=no", &s)
+	err := l.call(ctx, http.MethodGet, "/v1/status?"+url.Values{"ask": {machine}}.Encode(), &s)
 	return s, err
 }
 

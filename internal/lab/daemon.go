@@ -10,6 +10,7 @@ import (
 	"net/http"
 	"net/netip"
 	"os"
+	"slices"
 	"strconv"
 	"sync"
 	"syscall"
@@ -258,11 +259,7 @@ func (d *daemon) handler() http.Handler {
 	mux := http.NewServeMux()
 	d.faults.Handle(mux, answer)
 	mux.HandleFunc("GET /v1/status", func(w http.ResponseWriter, r *http.Request) {
-		if r.URL.Query().Get("agents") == "no" {
-			answer(w, d.power(), nil)
-			return
-		}
-		answer(w, d.status(r.Context()), nil)
+		answer(w, d.status(r.Context(), r.URL.Query()["ask"]...), nil)
 	})
 	actions := map[string]func(*Machine, context.Context) error{
 		"start": (*Machine).Start, "stop": (*Machine).Stop, "poweroff": (*Machine).PowerOff,
@@ -338,22 +335,19 @@ func answer(w http.ResponseWriter, value any, err error) {
 	_ = json.NewEncoder(w).Encode(value) // the caller has gone: nobody to tell
 }
 
-func (d *daemon) status(ctx context.Context) Status {
-	s := d.power()
-	var all sync.WaitGroup
-	for i := range s.Machines {
-		all.Go(func() { d.ask(ctx, &s.Machines[i]) })
-	}
-	all.Wait()
-	return s
-}
-
-// power is status without the agents, which are not asked.
-func (d *daemon) power() Status {
+// status has all machines, and what the agents of the named ones say; without names, of all.
+func (d *daemon) status(ctx context.Context, asked ...string) Status {
 	s := Status{Name: d.lab.Name, PID: os.Getpid(), Server: d.lab.Server(), Machines: []MachineStatus{}}
 	for _, m := range d.list() {
 		s.Machines = append(s.Machines, d.powerOf(m))
 	}
+	var all sync.WaitGroup
+	for i, m := range s.Machines {
+		if len(asked) == 0 || slices.Contains(asked, m.Name) {
+			all.Go(func() { d.ask(ctx, &s.Machines[i]) })
+		}
+	}
+	all.Wait()
 	return s
 }
 

@@ -263,7 +263,7 @@ func TestSignalsReachAMachine(t *testing.T) {
 func TestPowerAsksNobody(t *testing.T) {
 	_, d := testDaemon(t, 1, 0)
 	d.list()[0].init = &exec.Cmd{Process: &os.Process{Pid: 7}}
-	for path, asked := range map[string]bool{"/v1/status": true, "/v1/status?agents=no": false} {
+	for path, asked := range map[string]bool{"/v1/status": true, "/v1/status?ask=": false, "/v1/status?ask=cp1": true, "/v1/status?ask=cp2": false} {
 		w := httptest.NewRecorder()
 		d.handler().ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), http.MethodGet, path, nil))
 		var s Status

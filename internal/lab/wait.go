@@ -246,7 +246,7 @@ func (l *Lab) late(ctx context.Context, what string, err error) error {
 func (l *Lab) WaitReady(ctx context.Context, name string) error {
 	var astray *cluster.NodeStatus
 	err := poll(ctx, 250*time.Millisecond, func() error {
-		status, err := l.Status(ctx)
+		status, err := l.statusAsking(ctx, name)
 		if err != nil {
 			return err
 		}
