@@ -129,7 +129,7 @@ func (l *lab) awaitLost(t *testing.T, names ...string) {
 func (l *lab) awaitMoved(t *testing.T, before, addresses map[string]string) {
 	t.Helper()
 	l.awaitReady(t)
-	eventually(t, time.Minute, func() error {
+	patiently(t, time.Minute, func() error {
 		ids, have := map[string]string{}, map[string]string{}
 		for _, m := range l.etcd(t).Members {
 			if m.Healthy && !m.Learner {

@@ -338,7 +338,7 @@ func TestOldCopyIsRefused(t *testing.T) {
 // else, and sees that its etcd does not run.
 func (l *lab) awaitOldData(t *testing.T, server, why string) {
 	t.Helper()
-	eventually(t, 90*time.Second, func() error {
+	patiently(t, 90*time.Second, func() error {
 		s := l.status(t)
 		if !slices.Equal(s.causes(), []string{"etcd-data-old " + server}) || s.Quorum.Healthy != 2 {
 			return fmt.Errorf("it is %s, %+v, with %q", s.State, s.Quorum, s.Findings)

@@ -48,7 +48,7 @@ func (l *lab) etcd(t *testing.T) etcdStatus {
 func (l *lab) awaitEtcd(t *testing.T, state string) etcdStatus {
 	t.Helper()
 	var s etcdStatus
-	eventually(t, time.Minute, func() error {
+	patiently(t, time.Minute, func() error {
 		if s = l.etcd(t); s.State != state {
 			return fmt.Errorf("etcd is %s: %+v", s.State, s)
 		}

@@ -29,7 +29,7 @@ func (s etcdStatus) voters() []string {
 // awaitVoters waits until exactly these members vote.
 func (l *lab) awaitVoters(t *testing.T, names ...string) {
 	t.Helper()
-	eventually(t, time.Minute, func() error {
+	patiently(t, time.Minute, func() error {
 		s := l.etcd(t)
 		if diff := cmp.Diff(names, s.voters()); diff != "" || s.Quorum.Voters != len(names) {
 			return fmt.Errorf("voters %+v (-want +have):\n%s", s.Quorum, diff)
@@ -131,7 +131,7 @@ func (l *lab) replacesEtcdNode(t *testing.T) {
 // etcd node, or do not any more, and run with it. They are told when they start, which they do in turn.
 func (l *lab) awaitKnown(t *testing.T, address string, want bool) {
 	t.Helper()
-	eventually(t, time.Minute, func() error {
+	patiently(t, time.Minute, func() error {
 		for _, name := range []string{"cp1", "cp2"} {
 			argv := l.tryOn(t, name, "sh", "-c", "tr '\\0' ' ' < /proc/$(pidof -s kube-apiserver)/cmdline").out
 			if strings.Contains(argv, address) != want || argv == "" {

@@ -59,7 +59,7 @@ func (l *lab) balancerPIDs(t *testing.T) string {
 // a process that was replaced lasts for up to 20 s.
 func (l *lab) calm(t *testing.T) {
 	t.Helper()
-	eventually(t, 30*time.Second, func() error {
+	patiently(t, 30*time.Second, func() error {
 		for _, cause := range l.status(t).causes() {
 			if !strings.HasPrefix(cause, "etcd-single") && !strings.HasPrefix(cause, "etcd-even") {
 				return fmt.Errorf("the status has %q", cause)

@@ -291,7 +291,7 @@ func (l *lab) machine(t *testing.T, name string) machine {
 // started, or a member that answers late, are no fault.
 func (l *lab) onceWell(t *testing.T, args ...string) (r result) {
 	t.Helper()
-	eventually(t, time.Minute, func() error {
+	patiently(t, time.Minute, func() error {
 		if r = try(t, append([]string{"-c", l.name}, args...)...); r.code == 5 {
 			return errors.New(r.talk)
 		}
@@ -333,7 +333,7 @@ func (m machine) pids() map[string]int {
 // node too.
 func (l *lab) awaitReady(t *testing.T) {
 	t.Helper()
-	eventually(t, 90*time.Second, func() error {
+	patiently(t, 90*time.Second, func() error {
 		for _, m := range l.machines(t) {
 			if m.Agent == nil {
 				return fmt.Errorf("machine %s is not ready: %+v", m.Name, m)
@@ -353,7 +353,18 @@ func (l *lab) awaitReady(t *testing.T) {
 // eventually tries until it succeeds or time is up.
 func eventually(t *testing.T, limit time.Duration, attempt func() error) {
 	t.Helper()
-	tick := time.NewTicker(50 * time.Millisecond)
+	tryEvery(t, 50*time.Millisecond, limit, attempt)
+}
+
+// patiently is eventually for who asks all agents while programs start: that takes the processors from them.
+func patiently(t *testing.T, limit time.Duration, attempt func() error) {
+	t.Helper()
+	tryEvery(t, 500*time.Millisecond, limit, attempt)
+}
+
+func tryEvery(t *testing.T, interval, limit time.Duration, attempt func() error) {
+	t.Helper()
+	tick := time.NewTicker(interval)
 	defer tick.Stop()
 	deadline := time.Now().Add(limit)
 	for {

@@ -58,7 +58,7 @@ func (l *lab) unchanged(t *testing.T, limit time.Duration, before shape) {
 // there are no workers: status, etcd, Kubernetes.
 func (l *lab) awaitMembers(t *testing.T, servers []string) {
 	t.Helper()
-	eventually(t, time.Minute, func() error {
+	patiently(t, time.Minute, func() error {
 		s := l.status(t)
 		if len(s.causes()) > 0 || s.Quorum.Voters != len(servers) {
 			return fmt.Errorf("it is %s, %+v, with %q", s.State, s.Quorum, s.causes())

@@ -77,7 +77,7 @@ func (l *lab) awaitStatus(t *testing.T, state string, causes ...string) {
 // awaitWell waits until so many voters are healthy and there are no other causes than these.
 func (l *lab) awaitWell(t *testing.T, voters int, causes ...string) {
 	t.Helper()
-	eventually(t, time.Minute, func() error {
+	patiently(t, time.Minute, func() error {
 		if s := l.status(t); s.Quorum.Healthy != voters || s.Quorum.Voters != voters || !slices.Equal(s.causes(), causes) {
 			return fmt.Errorf("the status has %+v, %q", s.Quorum, s.Findings)
 		}
