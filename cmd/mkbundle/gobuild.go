@@ -86,16 +86,19 @@ func pinned(ctx context.Context, dir, path string) (module, error) {
 }
 
 // sourceOf digests all that decides a build besides the recipe: the pins, their
-// checksums and our own few lines, in dir and, if that is another one below, in pkg.
+// checksums and our own few lines, in dir, in pkg if that is another one below, and those that main programs share.
 func sourceOf(dir, pkg string) (string, error) {
-	files, err := filepath.Glob(filepath.Join(dir, "*.go"))
-	if own, below := strings.CutPrefix(pkg, "./"); below && err == nil {
-		var more []string
-		more, err = filepath.Glob(filepath.Join(dir, own, "*.go"))
-		files = append(files, more...)
+	places := []string{".", "../heap"}
+	if strings.HasPrefix(pkg, "./") {
+		places = append(places, pkg)
 	}
-	if err != nil {
-		return "", fmt.Errorf("cannot list %s: %w", dir, err)
+	var files []string
+	for _, place := range places {
+		found, err := filepath.Glob(filepath.Join(dir, place, "*.go"))
+		if err != nil {
+			return "", fmt.Errorf("cannot list %s: %w", dir, err)
+		}
+		files = append(files, found...)
 	}
 	var texts []string
 	for _, file := range append(files, filepath.Join(dir, "go.mod"), filepath.Join(dir, "go.sum")) {

@@ -33,14 +33,15 @@ func recipes() []recipe {
 		dir: "kubernetes", module: "k8s.io/kubernetes", pkg: "./kubectl", file: "bin/kubectl", stamps: kubernetes,
 	}}
 	for _, name := range []string{"etcd", "etcdctl", "etcdutl"} {
-		pkg := "go.etcd.io/etcd/" + name + "/v3"
-		if name == "etcd" {
-			pkg = "go.etcd.io/etcd/server/v3"
-		}
-		list = append(list, recipe{
-			dir: "etcd", module: pkg, pkg: pkg, file: "bin/" + name,
+		module := "go.etcd.io/etcd/" + name + "/v3"
+		r := recipe{
+			dir: "etcd", module: module, pkg: module, file: "bin/" + name,
 			stamps: []string{"go.etcd.io/etcd/api/v3/version.GitSHA={version}"},
-		})
+		}
+		if name == "etcd" {
+			r.module, r.pkg = "go.etcd.io/etcd/server/v3", "."
+		}
+		list = append(list, r)
 	}
 	for _, name := range []string{"containerd", "containerd-shim-runc-v2", "ctr"} {
 		const module = "github.com/containerd/containerd/v2"

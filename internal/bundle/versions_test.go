@@ -51,6 +51,9 @@ func TestUpstreamKubernetesIsOneRelease(t *testing.T) {
 	replaced := map[string]bool{}
 	for _, r := range m.Replace {
 		replaced[r.Old.Path] = true
+		if r.Old.Path == "kuorum/upstream/heap" {
+			continue // ours, and no part of Kubernetes
+		}
 		if r.New.Path != r.Old.Path || r.New.Version != want {
 			t.Errorf("%s is replaced by %s %s, want %s %s", r.Old.Path, r.New.Path, r.New.Version, r.Old.Path, want)
 		}

@@ -75,6 +75,16 @@ const BundleLink = RunDir + "/bundle"
 // fifth instead of by its own size.
 const SmallHeap = "GOGC=20"
 
+// trimmed has etcd, or a program of Kubernetes, give back every few seconds what it needs no more (upstream/heap).
+const trimmed = "KUORUM_TRIM_HEAP=1"
+
+// largeHeap is for the programs of Kubernetes: with SmallHeap they would spend nearly as much time on garbage as on
+// their work (ADR 0046).
+func largeHeap() []string { return []string{"GOGC=50", trimmed} }
+
+// noHeapProfile spares a Go program the table in which it notes where it has allocated: half a megabyte or more.
+const noHeapProfile = "GODEBUG=memprofilerate=0"
+
 // Frugal is the environment of those processes of ours in a lab that mostly
 // wait: its own, the machines' inits and the agents. With one processor Go's
 // runtime keeps fewer threads and caches, and does not look every second how
@@ -137,9 +147,7 @@ func (s Share) limit(c Component) Component {
 	if !s.lab() {
 		return c
 	}
-	if !c.Busy {
-		c.Env = append(s.environ(c), c.Env...)
-	}
+	c.Env = slices.Concat(s.environ(c), c.Env)
 	if !c.ExactTimers {
 		c.TimerSlack = lateTimers
 	}
@@ -147,11 +155,14 @@ func (s Share) limit(c Component) Component {
 }
 
 func (s Share) environ(c Component) []string {
-	heap := c.Heap
-	if heap == "" || s.Machines > 1 {
-		heap = SmallHeap
+	if c.Busy {
+		return c.Heap
 	}
-	return []string{heap, "GOMAXPROCS=" + strconv.Itoa(max(1, s.Processors/s.Machines))}
+	heap := c.Heap
+	if heap == nil {
+		heap = []string{SmallHeap}
+	}
+	return slices.Concat(heap, []string{noHeapProfile, "GOMAXPROCS=" + strconv.Itoa(max(1, s.Processors/s.Machines))})
 }
 
 // File is one configuration file of a component.
@@ -182,7 +193,7 @@ type Component struct {
 	Path  string   // absolute path of the program
 	Args  []string // without the program's name
 	Env   []string // beside PATH
-	Heap  string   // GOGC=N for a machine that is alone in its lab, in place of SmallHeap
+	Heap  []string // of its environment in a lab, in place of SmallHeap
 	After []string // components that must have been ready before this one starts
 	With  []string // of these, those that it ends before and starts after when they are replaced
 	Files []File

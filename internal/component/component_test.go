@@ -420,20 +420,19 @@ func TestHostPorts(t *testing.T) {
 }
 
 func TestShare(t *testing.T) {
-	goldenHeap := Component{Heap: "GOGC=50", Env: []string{"A=b"}}
+	ownHeap := Component{Heap: []string{"GOGC=50"}, Env: []string{"A=b"}}
 	tests := map[string]struct {
 		share Share
 		in    Component
 		env   []string
 		slack time.Duration
 	}{
-		"a computer of its own":        {Share{Processors: 8}, goldenHeap, []string{"A=b"}, 0},
-		"alone in its lab":             {Share{1, 8}, goldenHeap, []string{"GOGC=50", "GOMAXPROCS=8", "A=b"}, lateTimers},
-		"three on eight processors":    {Share{3, 8}, goldenHeap, []string{SmallHeap, "GOMAXPROCS=2", "A=b"}, lateTimers},
-		"three on two processors":      {Share{3, 2}, Component{}, []string{SmallHeap, "GOMAXPROCS=1"}, lateTimers},
-		"all writes go through it":     {Share{3, 2}, Component{Busy: true, Env: []string{"A=b"}}, []string{"A=b"}, lateTimers},
-		"pods inherit exact timers":    {Share{3, 2}, Component{ExactTimers: true}, []string{SmallHeap, "GOMAXPROCS=1"}, 0},
-		"no heap of its own, no crowd": {Share{1, 2}, Component{}, []string{SmallHeap, "GOMAXPROCS=2"}, lateTimers},
+		"a computer of its own":     {Share{Processors: 8}, ownHeap, []string{"A=b"}, 0},
+		"alone in its lab":          {Share{1, 8}, ownHeap, []string{"GOGC=50", noHeapProfile, "GOMAXPROCS=8", "A=b"}, lateTimers},
+		"three on eight processors": {Share{3, 8}, ownHeap, []string{"GOGC=50", noHeapProfile, "GOMAXPROCS=2", "A=b"}, lateTimers},
+		"three on two processors":   {Share{3, 2}, Component{}, []string{SmallHeap, noHeapProfile, "GOMAXPROCS=1"}, lateTimers},
+		"all writes go through it":  {Share{3, 2}, Component{Busy: true, Env: []string{"A=b"}}, []string{"A=b"}, lateTimers},
+		"pods inherit exact timers": {Share{3, 2}, Component{ExactTimers: true}, []string{SmallHeap, noHeapProfile, "GOMAXPROCS=1"}, 0},
 	}
 	for name, tt := range tests {
 		t.Run(name, func(t *testing.T) {
@@ -477,7 +476,7 @@ func TestSharesReachComponents(t *testing.T) {
 			t.Errorf("%s has the disk and the kernel to itself", name)
 		}
 	}
-	if etcd := find(t, m, "etcd"); etcd.TimerSlack != lateTimers || len(etcd.Env) > 0 {
+	if etcd := find(t, m, "etcd"); etcd.TimerSlack != lateTimers || !slices.Equal(etcd.Env, []string{trimmed}) {
 		t.Errorf("etcd has slack %v and is limited by %v", etcd.TimerSlack, etcd.Env)
 	}
 }

@@ -81,13 +81,11 @@ func apiserver(m Machine) Component {
 		"--profiling=false",
 	}
 	return Component{
-		Name: "kube-apiserver",
-		Path: m.bin("kube-apiserver"),
-		Nice: beforePods,
-		Args: append(args, featureGates(m)...),
-		// One server's start waits for this program, and collecting early
-		// costs 0.5 s of 3. Several servers wait for the processors.
-		Heap:  "GOGC=50",
+		Name:  "kube-apiserver",
+		Path:  m.bin("kube-apiserver"),
+		Nice:  beforePods,
+		Args:  append(args, featureGates(m)...),
+		Heap:  largeHeap(),
 		After: after,
 		// Etcd waits 7 s for the watches of an API server before it ends.
 		With: after,
@@ -146,6 +144,7 @@ func controllerManager(m Machine) Component {
 		Name:        cluster.ControllerManagerName,
 		Path:        m.bin(cluster.ControllerManagerName),
 		Args:        args,
+		Heap:        largeHeap(),
 		After:       []string{"kube-apiserver", "endpoint"},
 		Ready:       httpsReady("https://127.0.0.1:10257/healthz", pki("ca.crt")),
 		StopTimeout: 10 * time.Second,
@@ -167,6 +166,7 @@ func scheduler(m Machine) Component {
 			"--leader-elect=true",
 			"--profiling=false",
 		}, election(cluster.SchedulerName, m.Spec.Spec.Kubernetes.Scheduler), featureGates(m)),
+		Heap:        largeHeap(),
 		After:       []string{"kube-apiserver", "endpoint"},
 		Ready:       httpsReady("https://127.0.0.1:10259/readyz", pki("ca.crt")),
 		StopTimeout: 10 * time.Second,

@@ -148,6 +148,7 @@ func etcd(m Machine) Component {
 		StopTimeout: 15 * time.Second,
 		// With a small heap and one of two processors it takes 0.7 times the writes.
 		Busy: true,
+		Heap: []string{trimmed},
 		Nice: beforeAll,
 	}
 }

@@ -30,7 +30,7 @@ func containerd(m Machine) Component {
 		ExactTimers: true,
 		// The eight processes that start a pod inherit it. All but the shim end before they have much garbage, and would
 		// look for it all the time.
-		Heap: "GOGC=100",
+		Heap: []string{"GOGC=100"},
 	}
 }
 
@@ -143,6 +143,7 @@ func kubelet(m Machine) Component {
 			"--node-labels=" + labels(m.Node.AllLabels()),
 			"--root-dir=/var/lib/kubelet",
 		},
+		Heap:        largeHeap(),
 		After:       []string{"containerd", "endpoint"},
 		Files:       []File{config("kubelet.yaml", kubeletConfig(m))},
 		Dirs:        dirs,
@@ -254,6 +255,7 @@ nftables: {minSyncPeriod: 100ms, syncPeriod: 30s}
 		Name:        "kube-proxy",
 		Path:        m.bin("kube-proxy"),
 		Args:        []string{"--config=" + component("kube-proxy.yaml")},
+		Heap:        largeHeap(),
 		After:       []string{"endpoint", "kubelet"},
 		Files:       []File{config("kube-proxy.yaml", []byte(text))},
 		Ready:       httpReady("http://" + m.Node.Address + ":10256/livez"),

@@ -310,3 +310,15 @@ func TestPrivateKeysAreOwnersOnly(t *testing.T) {
 		t.Errorf("the kubeconfig has mode %v (%v)", kubeconfig.Mode(), err)
 	}
 }
+
+// TestHeapsAreTrimmed: an API server of a lab gives back the memory that its start has taken.
+func TestHeapsAreTrimmed(t *testing.T) {
+	l := threeServers(t)
+	trimmed := regexp.MustCompile(`(?m)^go_gc_cycles_forced_gc_cycles_total [1-9]`)
+	eventually(t, 30*time.Second, func() error {
+		if r := try(t, "-c", l.name, "kubectl", "get", "--raw", "/metrics"); !trimmed.MatchString(r.out) {
+			return fmt.Errorf("it has never trimmed its heap: %s", r.talk)
+		}
+		return nil
+	})
+}

@@ -7,6 +7,7 @@ require (
 	k8s.io/component-base v0.36.3
 	k8s.io/kubectl v0.0.0
 	k8s.io/kubernetes v1.36.3
+	kuorum/upstream/heap v0.0.0
 )
 
 require (
@@ -221,3 +222,5 @@ replace (
 	k8s.io/sample-controller => k8s.io/sample-controller v0.36.3
 	k8s.io/streaming => k8s.io/streaming v0.36.3
 )
+
+replace kuorum/upstream/heap => ../heap

@@ -22,6 +22,8 @@ import (
 	proxy "k8s.io/kubernetes/cmd/kube-proxy/app"
 	scheduler "k8s.io/kubernetes/cmd/kube-scheduler/app"
 	kubelet "k8s.io/kubernetes/cmd/kubelet/app"
+
+	"kuorum/upstream/heap"
 )
 
 func main() {
@@ -33,6 +35,7 @@ func main() {
 		fmt.Fprintln(os.Stderr, "usage: kubernetes kube-apiserver|kube-controller-manager|kube-scheduler|kubelet|kube-proxy [FLAGS]")
 		os.Exit(2)
 	}
+	go heap.Trim()
 	os.Exit(run())
 }
 

@@ -1,0 +1,3 @@
+module kuorum/upstream/heap
+
+go 1.26.0
