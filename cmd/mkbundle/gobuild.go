@@ -86,7 +86,8 @@ func pinned(ctx context.Context, dir, path string) (module, error) {
 }
 
 // sourceOf digests all that decides a build besides the recipe: the pins, their
-// checksums and our own few lines, in dir, in pkg if that is another one below, and those that main programs share.
+// checksums and our own few lines: in dir, in pkg if that is another one below, and in
+// the package that main programs share.
 func sourceOf(dir, pkg string) (string, error) {
 	places := []string{".", "../heap"}
 	if strings.HasPrefix(pkg, "./") {

@@ -207,7 +207,7 @@ type Component struct {
 	// not read again; empty while there is one of each kind.
 	Trust string
 	// Busy is for a program that all writes or all clients go through: it collects
-	// garbage and uses processors as it likes.
+	// garbage and uses processors as it likes, and gets nothing but its Heap.
 	Busy bool
 	// ExactTimers is for a program whose children are pods: they inherit how
 	// late its timers may be.

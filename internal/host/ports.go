@@ -138,7 +138,7 @@ type connection struct {
 }
 
 // connectionsAt has the kernel choose those of IPv4 with port at either end. Package netlink can only
-// ask for all: a server has hundreds, which take ten times as long to read.
+// ask for all: a server has hundreds, and is asked several times a second.
 func connectionsAt(port uint16) ([]connection, error) {
 	const bytecode = 1       // INET_DIAG_REQ_BYTECODE
 	head := make([]byte, 56) // struct inet_diag_req_v2

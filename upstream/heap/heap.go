@@ -10,10 +10,15 @@ import (
 )
 
 const (
-	// trimEvery bounds what trimming costs: a collection takes an API server a fifth of a second.
-	trimEvery = 10 * time.Second
+	// lookEvery is the least time between two trims.
+	lookEvery = 10 * time.Second
+	// restFactor keeps trimming to a fiftieth of the time on a computer that is slow or busy.
+	restFactor = 50
 	// slack is the part of its size by which a program may grow before it is trimmed: a tenth.
 	slack = 10
+	// trimAnyway is for what was in use at the last trim, and is garbage now. It costs no collection more:
+	// the runtime makes one after two minutes without any.
+	trimAnyway = 110 * time.Second
 )
 
 // Trim collects garbage whenever the program has grown, and gives what that frees back to the kernel. A small
@@ -24,11 +29,14 @@ func Trim() {
 		return
 	}
 	var trimmed uint64
-	for range time.Tick(trimEvery) {
-		if held() > trimmed+trimmed/slack {
+	var last time.Time
+	for rest := lookEvery; ; {
+		now := <-time.After(rest)
+		if held() > trimmed+trimmed/slack || now.Sub(last) >= trimAnyway {
 			debug.FreeOSMemory()
-			trimmed = held()
+			trimmed, last = held(), now
 		}
+		rest = max(lookEvery, restFactor*time.Since(now))
 	}
 }
 
