@@ -219,12 +219,11 @@ func (l *Lab) waitGone(ctx context.Context) error {
 	})
 }
 
-// poll calls try until it succeeds, spaced by every; when ctx ends first it
+// poll calls try until it succeeds, spaced by every at least; when ctx ends first it
 // returns what try said last.
 func poll(ctx context.Context, every time.Duration, try func() error) error {
-	tick := time.NewTicker(every)
-	defer tick.Stop()
 	for {
+		begun := time.Now()
 		err := try()
 		if err == nil {
 			return nil
@@ -232,7 +231,7 @@ func poll(ctx context.Context, every time.Duration, try func() error) error {
 		select {
 		case <-ctx.Done():
 			return errors.Join(context.Cause(ctx), err)
-		case <-tick.C:
+		case <-time.After(max(every, time.Since(begun)/2)): // who answers slowly needs the processors for himself
 		}
 	}
 }
