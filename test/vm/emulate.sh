@@ -35,7 +35,9 @@ mke2fs -q -t ext4 -d "$root" "$dir/disk" 12G >/dev/null
 cp --dereference "$root/vmlinuz" "$dir/vmlinuz"
 rm -r "$root"
 
-qemu-system-x86_64 -accel tcg,thread=multi -cpu max -smp 2 -m 4G -nic none -display none -no-reboot \
-  -kernel "$dir/vmlinuz" -append "root=/dev/nvme0n1 rw console=ttyS0 quiet" -serial stdio </dev/null \
+# While the machine works its clock counts instructions, a nanosecond each. By a real one it would be so slow, on a slow host,
+# that timers and health checks took all of its time. QEMU counts for one processor at a time: a second would add nothing.
+qemu-system-x86_64 -accel tcg -icount shift=0 -cpu qemu64 -smp 1 -m 4G -nic none -display none -no-reboot \
+  -kernel "$dir/vmlinuz" -append "root=/dev/nvme0n1 rw console=ttyS0 quiet mitigations=off" -serial stdio </dev/null \
   -drive "if=none,id=disk,format=raw,cache=unsafe,file=$dir/disk" -device nvme,drive=disk,serial=1 |
   sed --unbuffered 's/\r$//'
