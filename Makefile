@@ -1,7 +1,9 @@
 # kuorum is built with the Go of the PATH; "make help" lists what there is.
 
 .DEFAULT_GOAL := help
+ifndef abreast
 .NOTPARALLEL:
+endif
 
 # One static program; and one set of flags for builds and tests, since Go
 # compiles every package again for another.
@@ -39,9 +41,15 @@ unit: ## test without a cluster; no root needed
 
 lab: ## test with real clusters, as root
 	$(go) run ./cmd/mkbundle needs tests
+	$(MAKE) --no-print-directory -j2 abreast=1 emulated native
+
+# That machine has a clock of its own, so it can do with the processor time that the others leave.
+emulated:
+	nice $(go) test -count=1 -timeout=45m -tags lab ./test/vm
+
+native:
 	$(go) test -count=1 -timeout=3m -p=1 -tags lab -run='^TestReal' ./internal/testnet ./internal/relocation ./internal/etcd ./internal/fault ./internal/vrrp ./internal/tickle ./internal/loadbalancer ./internal/netpolicy ./internal/addresspool
 	$(go) test -count=1 -timeout=10m -tags lab -run='^TestReal' ./internal/export
-	$(go) test -count=1 -timeout=30m -tags lab -v ./test/vm
 	$(go) test -count=1 -timeout=80m -tags lab -v ./test/lab
 
 runner:
@@ -71,4 +79,4 @@ bench: ## measure
 clean: ## remove what was built, the bundle too (the Go cache stays)
 	rm -rf bin build internal/bundle/data
 
-.PHONY: help needs bundle build up down test unit lab runner smoke conformance lint format check bench clean
+.PHONY: help needs bundle build up down test unit lab emulated native runner smoke conformance lint format check bench clean

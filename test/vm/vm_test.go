@@ -29,10 +29,11 @@ func TestFreshDebian(t *testing.T) {
 	}
 }
 
-// run returns what a program says, which is ended when it takes longer than any of them should.
+// run returns what a program says, which is ended when it takes longer than any of them should beside the
+// tests of labs.
 func run(t *testing.T, name string, args ...string) string {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), 40*time.Minute)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, name, args...)
 	// Some have children, which would hold the output open, and files that they remove.
