@@ -43,6 +43,14 @@ func large(pods int) World {
 	return w
 }
 
+// oneMore are large worlds before and after a pod has come. They share all other objects, as an agent's do.
+func oneMore() (few, more World) {
+	more = large(1001)
+	few = more
+	few.Pods = more.Pods[:1000]
+	return few, more
+}
+
 func BenchmarkCompile(b *testing.B) {
 	w := large(1000)
 	b.ReportAllocs()
@@ -55,11 +63,12 @@ func BenchmarkCompile(b *testing.B) {
 
 // BenchmarkOneMore is what a pod that comes costs.
 func BenchmarkOneMore(b *testing.B) {
-	before, w := Compile(large(1000), IPv4Only), large(1001)
+	few, w := oneMore()
+	before := Compile(few, IPv4Only)
 	b.ReportAllocs()
 	change := ""
 	for b.Loop() {
-		change = Compile(w, IPv4Only).Change(before)
+		change = Recompile(w, IPv4Only, before).Change(before)
 	}
 	b.ReportMetric(float64(len(change)), "letters")
 }

@@ -128,7 +128,7 @@ func (k *kernel) refers(word string) bool {
 // next is another cluster, or the same with something else in it.
 func (d dice) next(c cluster) cluster {
 	other := d.cluster()
-	switch d.IntN(6) {
+	switch d.IntN(8) {
 	case 0:
 		return other
 	case 1:
@@ -139,10 +139,51 @@ func (d dice) next(c cluster) cluster {
 		c.namespaces = other.namespaces
 	case 4:
 		c.pods = c.pods[:max(len(c.pods)-1, 0)]
+	case 5:
+		c.pods = d.alter(c.pods)
+	case 6:
+		c.namespaces = maps.Clone(c.namespaces)
+		delete(c.namespaces, d.namespace())
 	default:
 		c.policies = c.policies[:max(len(c.policies)-1, 0)]
 	}
 	return c
+}
+
+// alter gives one of the pods other labels or ports, or moves it to another machine.
+func (d dice) alter(pods []Pod) []Pod {
+	if len(pods) == 0 {
+		return nil
+	}
+	pods = slices.Clone(pods)
+	switch p := &pods[d.IntN(len(pods))]; d.IntN(3) {
+	case 0:
+		p.Labels = d.labels()
+	case 1:
+		p.Ports = []NamedPort{{d.portName(), d.protocol(), d.port()}}
+	default:
+		p.Here = !p.Here
+	}
+	return pods
+}
+
+// TestRecompileIsCompile whatever was there before, and leaves that as it was.
+func TestRecompileIsCompile(t *testing.T) {
+	d := dice{rand.New(rand.NewPCG(2, 2)), IPv4Only}
+	var before Rules
+	c := d.cluster()
+	for range 5_000 {
+		c = d.next(c)
+		w, was := c.world(t), before.Script()
+		r := Recompile(w, IPv4Only, before)
+		if want, got := Compile(w, IPv4Only).Script(), r.Script(); want != got {
+			t.Fatalf("(-Compile +Recompile):\n%s\nafter\n%s", cmp.Diff(want, got), was)
+		}
+		if is := before.Script(); is != was {
+			t.Fatalf("the rules before have changed (-was +is):\n%s", cmp.Diff(was, is))
+		}
+		before = r
+	}
 }
 
 // TestChangeLeadsToTheSameAsScript from whatever was there before.
@@ -153,7 +194,7 @@ func TestChangeLeadsToTheSameAsScript(t *testing.T) {
 	c := d.cluster()
 	for range 1_000 {
 		c = d.next(c)
-		r := Compile(c.world(t), IPv4Only)
+		r := Recompile(c.world(t), IPv4Only, before)
 		change := r.Change(before)
 		if err := changed.load(change); err != nil {
 			t.Fatalf("%v\nin\n%s\nafter\n%s", err, change, before.Script())

@@ -19,12 +19,13 @@ func BenchmarkRealLoad(b *testing.B) {
 
 // BenchmarkRealOneMore is what a new pod waits for there: one comes, and goes again.
 func BenchmarkRealOneMore(b *testing.B) {
-	few, more, n := large(1000), large(1001), testnet.New(b).Namespace
+	few, more := oneMore()
+	n := testnet.New(b).Namespace
 	has := Compile(few, IPv4Only)
 	load(b, n, has.Script())
 	b.ResetTimer()
 	for b.Loop() {
-		next := Compile(more, IPv4Only)
+		next := Recompile(more, IPv4Only, has)
 		load(b, n, next.Change(has))
 		has, few, more = next, more, few
 	}

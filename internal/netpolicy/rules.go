@@ -2,7 +2,6 @@ package netpolicy
 
 import (
 	"fmt"
-	"maps"
 	"net/netip"
 	"slices"
 	"strconv"
@@ -51,6 +50,9 @@ type Rules struct {
 	family Family
 	sets   map[string]set
 	chains map[string][]line // without those of base, which never change
+	// What they were made of, for Recompile.
+	census census
+	plans  map[policyID]*plan
 }
 
 // set is a set or a map. Sets of one name differ in their elements only.
@@ -153,12 +155,13 @@ func (r Rules) Change(before Rules) string {
 		s.add("add table")
 	}
 	// What is referred to comes before what refers to it, and goes after.
-	s.declare(r, before)
+	changed, gone := altered(r.chains, before.chains, sameLines), missing(before.chains, r.chains)
+	s.declare(r, before, changed)
 	if len(before.sets) == 0 {
 		s.begin(r.family)
 	}
-	s.fill(r, before)
-	s.remove(r, before)
+	s.fill(r, before, changed, gone)
+	s.remove(r, before, gone)
 	return s.String()
 }
 
@@ -174,7 +177,7 @@ func (s *script) add(command string, words ...string) {
 }
 
 // declare makes the sets and chains that are new, without anything in them.
-func (s *script) declare(r, before Rules) {
+func (s *script) declare(r, before Rules, changed []string) {
 	for _, name := range missing(r.sets, before.sets) {
 		one := r.sets[name]
 		object, kind, _ := strings.Cut(one.kind, " ")
@@ -183,33 +186,31 @@ func (s *script) declare(r, before Rules) {
 		}
 		s.add("add "+object, name, "{ type "+kind+"; }")
 	}
-	for _, name := range missing(r.chains, before.chains) {
-		s.add("add chain", name)
+	for _, name := range changed {
+		if _, known := before.chains[name]; !known {
+			s.add("add chain", name)
+		}
 	}
 }
 
 // fill gives chains and sets what they are to have. Chains that go are emptied, so that they refer to nothing.
-func (s *script) fill(r, before Rules) {
-	for _, name := range missing(before.chains, r.chains) {
+func (s *script) fill(r, before Rules, changed, gone []string) {
+	for _, name := range gone {
 		s.add("flush chain", name)
 	}
-	for _, name := range slices.Sorted(maps.Keys(r.chains)) {
-		had, known := before.chains[name]
-		if known && slices.EqualFunc(had, r.chains[name], line.equal) {
-			continue
-		}
-		if known {
+	for _, name := range changed {
+		if _, known := before.chains[name]; known {
 			s.add("flush chain", name)
 		}
 		for _, l := range r.chains[name] {
 			s.add("add rule", name, l.text(r.family.ip()))
 		}
 	}
-	for _, name := range slices.Sorted(maps.Keys(r.sets)) {
-		gone, come := differ(before.sets[name].elements, r.sets[name].elements)
+	for _, name := range altered(r.sets, before.sets, sameElements) {
+		left, come := differ(before.sets[name].elements, r.sets[name].elements)
 		// First: a map's element may go to lead elsewhere.
-		if len(gone) > 0 {
-			s.add("delete element", name, "{ "+strings.Join(gone, ", ")+" }")
+		if len(left) > 0 {
+			s.add("delete element", name, "{ "+strings.Join(left, ", ")+" }")
 		}
 		if len(come) > 0 {
 			s.add("add element", name, "{ "+strings.Join(come, ", ")+" }")
@@ -218,8 +219,8 @@ func (s *script) fill(r, before Rules) {
 }
 
 // remove takes away what nothing refers to any more.
-func (s *script) remove(r, before Rules) {
-	for _, name := range missing(before.chains, r.chains) {
+func (s *script) remove(r, before Rules, gone []string) {
+	for _, name := range gone {
 		s.add("delete chain", name)
 	}
 	for _, name := range missing(before.sets, r.sets) {
@@ -229,9 +230,14 @@ func (s *script) remove(r, before Rules) {
 }
 
 // missing are the names, in order, that are in one but not in other.
-func missing[V any](one, other map[string]V) (names []string) {
-	for name := range one {
-		if _, ok := other[name]; !ok {
+func missing[V any](one, other map[string]V) []string {
+	return altered(one, other, func(V, V) bool { return true })
+}
+
+// altered are the names, in order, that are in one and that other lacks, or has for something else.
+func altered[V any](one, other map[string]V, same func(a, b V) bool) (names []string) {
+	for name, is := range one {
+		if was, ok := other[name]; !ok || !same(is, was) {
 			names = append(names, name)
 		}
 	}
@@ -252,6 +258,15 @@ func differ(before, after []string) (gone, come []string) {
 		}
 	}
 	return append(gone, before...), append(come, after...)
+}
+
+// identical tells whether two slices are one and the same, as most are after Recompile: nobody changes any.
+func identical[T any](a, b []T) bool { return len(a) == len(b) && (len(a) == 0 || &a[0] == &b[0]) }
+
+func sameLines(a, b []line) bool { return identical(a, b) || slices.EqualFunc(a, b, line.equal) }
+
+func sameElements(a, b set) bool {
+	return identical(a.elements, b.elements) || slices.Equal(a.elements, b.elements)
 }
 
 func (l line) equal(other line) bool {

@@ -151,7 +151,7 @@ func newPod(name, uid, node, address string) *corev1.Pod {
 // lines are rules: a line for each pod that policies speak of.
 type lines string
 
-func compile(w netpolicy.World) lines {
+func compile(w netpolicy.World, _ lines) lines {
 	if len(w.Policies) == 0 {
 		return ""
 	}

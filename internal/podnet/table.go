@@ -50,7 +50,9 @@ func (f families) lost(ctx context.Context) (any bool) {
 }
 
 func rulesOf(f netpolicy.Family) kernel {
-	compile := func(w netpolicy.World) netpolicy.Rules { return netpolicy.Compile(w, f) }
+	compile := func(w netpolicy.World, before netpolicy.Rules) netpolicy.Rules {
+		return netpolicy.Recompile(w, f, before)
+	}
 	return &table[netpolicy.Rules]{name: f.Table(), always: netpolicy.Always, compile: compile, nft: nft}
 }
 
@@ -58,7 +60,7 @@ func rulesOf(f netpolicy.Family) kernel {
 type table[R rules[R]] struct {
 	name    string // family and name, as nft has them
 	always  string // a rule that is in it, likewise
-	compile func(netpolicy.World) R
+	compile func(w netpolicy.World, before R) R
 	nft     func(ctx context.Context, script string, args ...string) (out string, err error)
 	has     R    // what was loaded last
 	sure    bool // that the kernel has it
@@ -67,7 +69,7 @@ type table[R rules[R]] struct {
 
 // put loads what differs, or all of it if that fails or if it is not known what is there.
 func (t *table[R]) put(ctx context.Context, w netpolicy.World) error {
-	next := t.compile(w)
+	next := t.compile(w, t.has)
 	t.any = len(w.Policies) > 0
 	if t.sure && t.load(ctx, next.Change(t.has)) == nil {
 		t.has = next
@@ -82,7 +84,7 @@ func (t *table[R]) put(ctx context.Context, w netpolicy.World) error {
 }
 
 func (t *table[R]) try(ctx context.Context, w netpolicy.World) error {
-	_, err := t.nft(ctx, t.compile(w).Script(), "-c", "-f", "-")
+	_, err := t.nft(ctx, t.compile(w, t.has).Script(), "-c", "-f", "-")
 	return err
 }
 
