@@ -11,6 +11,7 @@ import (
 	"net"
 	"os"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 )
@@ -138,11 +139,12 @@ func (b *bench) loads() []load {
 		return c.ask(b.stream)
 	}}
 	const streams = 4
-	return []load{
+	all := []load{
 		small.by("1 kB, kept connection", 1), small.by("1 kB, kept connection", b.clients),
 		fresh.by("1 kB, new connection", 1), fresh.by("1 kB, new connection", b.clients),
 		long.by(fmt.Sprintf("%.3g GB", long.worth), 1), long.by(fmt.Sprintf("%.3g GB", long.worth), min(streams, b.clients)),
 	}
+	return slices.DeleteFunc(all, func(l load) bool { return !strings.Contains(l.name, b.only) })
 }
 
 func (l load) by(what string, clients int) load {

@@ -4,7 +4,7 @@
 // processes of their own on the loopback, before the same three API servers that are
 // made up, and are measured in turns, beside the way without either.
 //
-//	go run ./bench/balancer [-rounds 5] [-for 5s] [-clients 32] [-tls]
+//	go run ./bench/balancer [-rounds 5] [-for 5s] [-clients 32] [-tls] [-only TEXT]
 //
 // Neither looks into the bytes, so clients and servers speak none of TLS by default:
 // it would cost them ten times what a balancer costs, on the same processors, and
@@ -41,6 +41,7 @@ type options struct {
 	length          time.Duration
 	stream          int64 // bytes of a long answer
 	tls             bool
+	only            string // a part of the names of loads
 	kuorum, haproxy string // programs
 }
 
@@ -55,6 +56,7 @@ func run(ctx context.Context, args []string) error {
 	flags.IntVar(&o.clients, "clients", 32, "how many there are at once; each load is also measured with one, which waits for nobody")
 	flags.Int64Var(&o.stream, "stream", 1<<30, "bytes of a stream")
 	flags.BoolVar(&o.tls, "tls", false, "clients and servers speak TLS")
+	flags.StringVar(&o.only, "only", "", "loads that have this in their names, such as \"new connection\"")
 	flags.StringVar(&o.kuorum, "kuorum", "bin/kuorum", "")
 	flags.StringVar(&o.haproxy, "haproxy", "/usr/sbin/haproxy", "")
 	if err := flags.Parse(args); err != nil {
