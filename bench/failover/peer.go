@@ -82,30 +82,40 @@ vrrp_instance VI_1 {
 }
 `
 
-// What can be tuned by hand: ten times quicker checks of HAProxy, which also end
-// the sessions of a server that is down, and advertisements every 100 ms.
+// What can be tuned by hand: advertisements every 100 ms, and as often a check whether a server's
+// kernel accepts a connection, which ends the sessions of one that does not. /readyz is asked apart, each second,
+// and decides who gets new ones: HAProxy makes a TLS handshake for each question, and ten a second, with a limit
+// to match, have it end the sessions of servers that are well as soon as processors are short.
 const tunedHAProxy = `defaults
     mode tcp
     option dontlognull
     option redispatch
     retries 2
-    timeout connect 300ms
+    timeout connect 100ms
     timeout client 1h
     timeout server 1h
-    timeout check 150ms
-    default-server inter 100ms fastinter 50ms downinter 100ms fall 2 rise 2 on-marked-down shutdown-sessions
 frontend apiserver
     bind *:8443
-    default_backend apiserverbackend
-backend apiserverbackend
+    default_backend alive
+backend alive
+    default-server check inter 100ms fastinter 50ms fall 2 rise 2 on-marked-down shutdown-sessions
+    use-server cp1 if { srv_is_up(ready/cp1) } { rand(3) eq 0 }
+    use-server cp2 if { srv_is_up(ready/cp2) } { rand(2) eq 0 }
+    use-server cp3 if { srv_is_up(ready/cp3) }
+    use-server cp2 if { srv_is_up(ready/cp2) }
+    use-server cp1 if { srv_is_up(ready/cp1) }
+    server cp1 198.18.0.11:6444
+    server cp2 198.18.0.12:6444
+    server cp3 198.18.0.13:6444
+backend ready
     option httpchk
     http-check connect ssl
     http-check send meth GET uri /readyz
     http-check expect status 200
-    balance leastconn
-    server cp1 198.18.0.11:6444 check verify none
-    server cp2 198.18.0.12:6444 check verify none
-    server cp3 198.18.0.13:6444 check verify none
+    default-server check verify none inter 1s fall 2 rise 1
+    server cp1 198.18.0.11:6444
+    server cp2 198.18.0.12:6444
+    server cp3 198.18.0.13:6444
 `
 
 const tunedKeepalived = `global_defs {
