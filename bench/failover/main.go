@@ -107,7 +107,7 @@ func probe(ctx context.Context, args []string) error {
 	if err != nil {
 		return err
 	}
-	traces, err := p.run(ctx, *length)
+	traces, err := p.run(ctx, *length, func() { fmt.Println("begun") })
 	if err != nil {
 		return err
 	}
@@ -126,6 +126,7 @@ type results struct {
 type cell struct {
 	gaps             []time.Duration
 	failed, attempts int
+	unended          int // gaps
 }
 
 // outcome is one try, as a line of the file has it.
@@ -184,13 +185,16 @@ func (r results) count(o outcome) {
 			r.cells[k] = c
 		}
 		c.gaps = append(c.gaps, t.Gap)
+		if t.Unended {
+			c.unended++
+		}
 		c.failed += t.Failed
 		c.attempts += t.Failed + t.OK
 	}
 }
 
 func (r results) print(systems []system, faults []fault) {
-	fmt.Println("| fault | what a client does | system | tries | p50, ms | p99, ms | max, ms | failed |\n|---|---|---|---|---|---|---|---|")
+	fmt.Println("| fault | what a client does | system | tries | p50, ms | p99, ms | max, ms | not back at the end | failed |\n|---|---|---|---|---|---|---|---|---|")
 	for _, f := range faults {
 		for _, kind := range kinds() {
 			for _, s := range systems {
@@ -199,8 +203,8 @@ func (r results) print(systems []system, faults []fault) {
 					continue
 				}
 				all := slices.Sorted(slices.Values(c.gaps))
-				fmt.Printf("| %s | %s | %s | %d | %d | %d | %d | %d of %d |\n", f.text, kind, s.name, len(all),
-					quantile(all, 0.5).Milliseconds(), quantile(all, 0.99).Milliseconds(), all[len(all)-1].Milliseconds(), c.failed, c.attempts)
+				fmt.Printf("| %s | %s | %s | %d | %d | %d | %d | %d | %d of %d |\n", f.text, kind, s.name, len(all),
+					quantile(all, 0.5).Milliseconds(), quantile(all, 0.99).Milliseconds(), all[len(all)-1].Milliseconds(), c.unended, c.failed, c.attempts)
 			}
 		}
 	}
@@ -249,7 +253,7 @@ func servers() []string { return []string{"cp1", "cp2", "cp3"} }
 
 func allFaults() []fault {
 	return []fault{
-		{name: "kill", text: "its power is cut", orders: once("fault", "kill", "%s"), off: true, length: func(s system) time.Duration { return cmp.Or(s.slow/5, 6*time.Second) }},
+		{name: "kill", text: "its power is cut", orders: once("fault", "kill", "%s"), off: true, length: func(s system) time.Duration { return max(s.slow/5, 6*time.Second) }},
 		{name: "freeze", text: "it freezes", orders: once("fault", "pause", "%s"), length: func(s system) time.Duration { return cmp.Or(s.slow, 6*time.Second) }},
 		{name: "cut", text: "its cable is cut", orders: once("fault", "cut", "%s"), length: func(s system) time.Duration { return cmp.Or(s.slow, 6*time.Second) }},
 		{name: "api-kill", text: "its API server is killed", orders: once("fault", "kill", "%s/kube-apiserver"), length: func(s system) time.Duration { return cmp.Or(s.slow/2, 6*time.Second) }},

@@ -52,6 +52,8 @@ type trace struct {
 	Failed int           `json:"failed"`
 	Gap    time.Duration `json:"gap"` // the longest without a success
 	At     time.Duration `json:"at"`  // when that began
+	// Unended tells that the gap lasted until the probes ended: it is longer than that.
+	Unended bool `json:"unended,omitempty"`
 	// Errors counts the failures by when they were, in tenths of a second, and their last words.
 	Errors map[string]int `json:"errors,omitempty"`
 }
@@ -95,8 +97,8 @@ func (p *prober) client(keep bool) *http.Client {
 	}}
 }
 
-// run probes for that long and tells what it saw.
-func (p *prober) run(ctx context.Context, length time.Duration) (map[string]trace, error) {
+// run probes for that long and tells what it saw. It calls begin when it has made its objects.
+func (p *prober) run(ctx context.Context, length time.Duration, begin func()) (map[string]trace, error) {
 	writer, reader := p.client(true), p.client(true)
 	if err := p.makeObjects(ctx, writer); err != nil {
 		return nil, err
@@ -104,6 +106,7 @@ func (p *prober) run(ctx context.Context, length time.Duration) (map[string]trac
 	ctx, cancel := context.WithTimeout(ctx, length)
 	defer cancel()
 	p.start = time.Now()
+	begin()
 	var turn atomic.Int64
 	var all sync.WaitGroup
 	all.Go(func() {
@@ -275,6 +278,7 @@ func (p *prober) traces(length time.Duration) map[string]trace {
 			t.Failed += n
 		}
 		t.At, t.Gap = longestGap(p.ok[kind], length)
+		t.Unended = t.At+t.Gap == length
 		result[kind] = t
 	}
 	return result

@@ -1,7 +1,9 @@
 package main
 
 import (
+	"bufio"
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -40,7 +42,7 @@ func systems() []system {
 	return []system{
 		{name: "kuorum", spec: quick, vip: "198.18.0.254:6443"},
 		{name: "guide", spec: "  endpoint: {type: local}\n", vip: theirs, peer: &peer{haproxy: guideHAProxy, keepalived: guideKeepalived}, slow: time.Minute},
-		{name: "tuned", spec: quick + "  endpoint: {type: local}\n", vip: theirs, peer: &peer{haproxy: tunedHAProxy, keepalived: tunedKeepalived}, slow: 50 * time.Second},
+		{name: "tuned", spec: quick + "  endpoint: {type: local}\n", vip: theirs, peer: &peer{haproxy: tunedHAProxy, keepalived: tunedKeepalived}, slow: 30 * time.Second},
 	}
 }
 
@@ -124,10 +126,18 @@ func (s system) try(ctx context.Context, f fault, config string, every time.Dura
 	}
 	probes := exec.CommandContext(ctx, "nsenter", "-t", strings.TrimSpace(string(pid)), "-n", self, "probe",
 		"-kubeconfig", config, "-server", "https://"+s.vip, "-every", every.String(), "-for", (warmUp + f.length(s)).String())
-	var out bytes.Buffer
-	probes.Stdout, probes.Stderr = &out, os.Stderr
+	probes.Stderr = os.Stderr
+	pipe, err := probes.StdoutPipe()
+	if err != nil {
+		return nil, err
+	}
 	if err := probes.Start(); err != nil {
 		return nil, err
+	}
+	out := bufio.NewReader(pipe)
+	// On a slow machine they take longer than warmUp to begin, and would miss the fault.
+	if _, err := out.ReadString('\n'); err != nil {
+		return nil, fmt.Errorf("the probes do not begin: %w", cmp.Or(probes.Wait(), err))
 	}
 	begun := time.Now()
 	<-time.After(warmUp)
@@ -140,15 +150,13 @@ func (s system) try(ctx context.Context, f fault, config string, every time.Dura
 			break
 		}
 	}
-	if err := probes.Wait(); err != nil {
+	var traces map[string]trace
+	unread := json.NewDecoder(out).Decode(&traces)
+	if err := cmp.Or(probes.Wait(), unread); err != nil {
 		return nil, fmt.Errorf("the probes: %w", err)
 	}
 	if failed != nil {
 		return nil, failed
-	}
-	var traces map[string]trace
-	if err := json.Unmarshal(out.Bytes(), &traces); err != nil {
-		return nil, err
 	}
 	return traces, s.mend(ctx, f, victim)
 }
