@@ -186,6 +186,15 @@ func TestRecompileIsCompile(t *testing.T) {
 	}
 }
 
+// TestRecompileAfterAnotherFamily keeps nothing: neither ranges nor the types of sets would fit.
+func TestRecompileAfterAnotherFamily(t *testing.T) {
+	w := wide()
+	w.Pods = append(w.Pods, Pod{Namespace: "shop", Address: netip.MustParseAddr("fd00::1"), Here: true})
+	if want, got := Compile(w, IPv6).Script(), Recompile(w, IPv6, Compile(w, IPv4)).Script(); want != got {
+		t.Errorf("the script has %d letters, want %d", len(got), len(want))
+	}
+}
+
 // TestChangeLeadsToTheSameAsScript from whatever was there before.
 func TestChangeLeadsToTheSameAsScript(t *testing.T) {
 	d := dice{rand.New(rand.NewPCG(1, 1)), IPv4Only}
