@@ -63,6 +63,9 @@ func run(ctx context.Context, args []string) error {
 		return err
 	}
 	b := &bench{options: o, idle: map[string][]float64{}, seen: map[key][]figures{}, ratios: map[string][]figures{}}
+	if len(b.loads()) == 0 {
+		return fmt.Errorf("no load has %q in its name: try \"kept connection\", \"new connection\" or \"GB\"", o.only)
+	}
 	defer b.stop()
 	if err := b.start(ctx); err != nil {
 		return err
