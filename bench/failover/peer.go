@@ -85,7 +85,8 @@ vrrp_instance VI_1 {
 // What can be tuned by hand: advertisements every 100 ms, and as often a check whether a server's
 // kernel accepts a connection, which ends the sessions of one that does not. /readyz is asked apart, each second,
 // and decides who gets new ones: HAProxy makes a TLS handshake for each question, and ten a second, with a limit
-// to match, have it end the sessions of servers that are well as soon as processors are short.
+// to match, have it end the sessions of servers that are well as soon as processors are short. The price: an
+// API server that is frozen alone keeps the sessions that it has.
 const tunedHAProxy = `defaults
     mode tcp
     option dontlognull
