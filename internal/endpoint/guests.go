@@ -186,13 +186,14 @@ func (k *keeper) seeOut(ctx context.Context) {
 		if k.clients.Each(closeQuiet) > 0 {
 			continue
 		}
-		// This machine's own processes still find the address here, and connect anew.
+		side.Bar() // this machine's own processes still find the address here, and connect anew
 		if !wait(ctx, partingTime) {
 			return
 		}
 		if k.clients.Each(func(io.Closer) {}) == 0 {
 			break
 		}
+		side.Unbar()
 	}
 	if side.Stays() {
 		k.clients.Close()

@@ -1,5 +1,5 @@
 // Package handover keeps connections alive while an address moves in order from one
-// machine to another. The former holder keeps the address, on its loopback and
+// machine to another. The former holder keeps the address, as a local route and
 // without telling anybody, for the connections that it has. The new holder, the
 // heir, gets all packets, and passes on those that belong to no connection of its
 // own. Both forget it after a while (Window): what has not ended by then is closed.
@@ -35,7 +35,6 @@ const (
 	interval = 500 * time.Millisecond
 	// loadLimit bounds one run of nft.
 	loadLimit = 2 * time.Second
-	loopback  = "lo"
 )
 
 // Place is where the address is on this machine.
@@ -62,7 +61,8 @@ type Side struct {
 	// Of the kernel, but in tests.
 	load      func(ctx context.Context, rules string) error
 	neighbour func(link string, address netip.Addr) (net.HardwareAddr, error)
-	lo        func(do func(string, netip.Addr) error) error
+	route     func(address, source netip.Addr) error
+	unroute   func(address netip.Addr) error
 
 	// The router of the address must not wait for nft while it holds that: these two
 	// are for the heir's rules and for the former holder's, and are taken before mu.
@@ -84,8 +84,8 @@ type Side struct {
 // left, by the first Tick. holder has the address taken and given up for everybody.
 func New(place Place, holder Holder, log *slog.Logger) *Side {
 	s := &Side{
-		Holder: holder, place: place, log: log, load: load, neighbour: host.Neighbour, stale: true,
-		lo: func(do func(string, netip.Addr) error) error { return do(loopback, place.Front.Addr()) },
+		Holder: holder, place: place, log: log, stale: true,
+		load: load, neighbour: host.Neighbour, route: host.AddLocalRoute, unroute: host.RemoveLocalRoute,
 	}
 	if err := s.tell(without("netdev")); err != nil {
 		log.Warn("connections with the virtual IP will not survive its moves", "reason", err)
@@ -196,8 +196,8 @@ func (s *Side) Take() error {
 	return nil
 }
 
-// GiveUp implements Holder. After an Offer the connections stay: the address is on
-// the loopback before it leaves the link.
+// GiveUp implements Holder. After an Offer the connections stay: the address has
+// its local route before it leaves the link.
 func (s *Side) GiveUp() error {
 	if s.offers() {
 		s.stay()
@@ -217,9 +217,9 @@ func (s *Side) offers() bool {
 func (s *Side) stay() {
 	s.silence.Lock()
 	defer s.silence.Unlock()
-	err := s.lo(host.AddAddress)
-	if err == nil && s.place.Front.Addr().Is4() {
-		err = s.tell(without("arp") + silence(s.place))
+	err := s.route(s.place.Front.Addr(), s.place.Own)
+	if err == nil {
+		err = s.tell(formerRules(s.place))
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -227,6 +227,26 @@ func (s *Side) stay() {
 	if err != nil {
 		s.log.Warn("connections with the virtual IP do not survive its move", "reason", err)
 		s.leave()
+	}
+}
+
+// Bar keeps this machine's processes and pods from beginning a connection with the address
+// that stays here, so that none is begun as it goes. They lose no more than a second:
+// their kernel tries again, and finds the heir after Leave, or this machine after Unbar.
+// It blocks for a moment, and does nothing where nothing stays.
+func (s *Side) Bar() { s.whileStaying(formerRules(s.place) + bar(s.place)) }
+
+// Unbar is the end of a Bar that no Leave has followed.
+func (s *Side) Unbar() { s.whileStaying(formerRules(s.place)) }
+
+func (s *Side) whileStaying(rules string) {
+	s.silence.Lock()
+	defer s.silence.Unlock()
+	if !s.Stays() {
+		return
+	}
+	if err := s.tell(rules); err != nil {
+		s.log.Warn("a connection with the virtual IP that begins at this machine now may fail", "reason", err)
 	}
 }
 
@@ -290,9 +310,10 @@ func (s *Side) isStale() bool {
 	return s.stale
 }
 
-// unstay removes the address first: who connects from this machine meanwhile would
-// have a connection with an address that goes.
-func (s *Side) unstay() error { return errors.Join(s.lo(host.RemoveAddress), s.tell(without("arp"))) }
+// unstay removes the route first: until then nobody must find the address here.
+func (s *Side) unstay() error {
+	return errors.Join(s.unroute(s.place.Front.Addr()), s.tell(withoutFormer()))
+}
 
 func (s *Side) endPassing(now time.Time, done bool) bool {
 	s.rules.Lock()

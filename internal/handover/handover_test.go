@@ -6,8 +6,6 @@ import (
 	"log/slog"
 	"net"
 	"net/netip"
-	"reflect"
-	"runtime"
 	"slices"
 	"strings"
 	"testing"
@@ -54,10 +52,8 @@ func (k *kernel) load(_ context.Context, rules string) error {
 	return k.do(what)
 }
 
-func (k *kernel) lo(do func(string, netip.Addr) error) error {
-	name := runtime.FuncForPC(reflect.ValueOf(do).Pointer()).Name()
-	return k.do("lo: " + name[strings.LastIndex(name, ".")+1:])
-}
+func (k *kernel) route(_, _ netip.Addr) error { return k.do("route") }
+func (k *kernel) unroute(netip.Addr) error    { return k.do("unroute") }
 
 func (k *kernel) neighbour(string, netip.Addr) (net.HardwareAddr, error) {
 	return mac, k.do("neighbour")
@@ -71,7 +67,7 @@ func (k *kernel) since() []string {
 
 func newSide() (*Side, *kernel) {
 	k := &kernel{}
-	return &Side{Holder: k, place: here, log: slog.New(slog.DiscardHandler), load: k.load, neighbour: k.neighbour, lo: k.lo}, k
+	return &Side{Holder: k, place: here, log: slog.New(slog.DiscardHandler), load: k.load, neighbour: k.neighbour, route: k.route, unroute: k.unroute}, k
 }
 
 func (k *kernel) expect(t *testing.T, want ...string) {
@@ -81,7 +77,7 @@ func (k *kernel) expect(t *testing.T, want ...string) {
 	}
 }
 
-// TestStay: the address is on the loopback, and silent, before it leaves the link.
+// TestStay: the address has its local route, and is silent, before it leaves the link.
 func TestStay(t *testing.T) {
 	s, k := newSide()
 	if err := s.Take(); err != nil {
@@ -91,24 +87,44 @@ func TestStay(t *testing.T) {
 	if err := s.GiveUp(); err != nil || !s.Stays() {
 		t.Errorf("it stays: %t, %v", s.Stays(), err)
 	}
-	k.expect(t, "take", "lo: AddAddress", "rules: delete arp table arp", "give up")
+	k.expect(t, "take", "route", "rules: delete arp delete inet table arp", "give up")
 	if err := s.GiveUp(); err != nil || !s.Stays() { // tried again
 		t.Errorf("it stays: %t, %v", s.Stays(), err)
 	}
 	k.expect(t, "give up")
 	s.Leave()
 	s.Leave()
-	k.failing = "rules: delete arp"
+	k.failing = "rules: delete arp delete inet"
 	s.Tick(start, false)
 	k.failing = ""
 	s.Tick(start.Add(interval-1), false)
-	k.expect(t, "lo: RemoveAddress")
+	k.expect(t, "unroute")
 	s.Tick(start.Add(interval), false) // again, since it failed
 	s.Tick(start.Add(2*interval), false)
-	k.expect(t, "lo: RemoveAddress", "rules: delete arp")
+	k.expect(t, "unroute", "rules: delete arp delete inet")
 	if s.Stays() {
 		t.Error("it stays for ever")
 	}
+}
+
+// TestBar: a bar goes with the rest, and there is none where nothing stays.
+func TestBar(t *testing.T) {
+	s, k := newSide()
+	_ = s.Take()
+	s.Offer()
+	s.Bar()
+	k.expect(t, "take")
+	_ = s.GiveUp()
+	k.since()
+	s.Bar()
+	s.Unbar()
+	s.Bar()
+	const barred = "rules: delete arp delete inet table arp table inet"
+	k.expect(t, barred, "rules: delete arp delete inet table arp", barred)
+	_ = s.Take()
+	s.Unbar() // it would silence the holder
+	s.Tick(start, false)
+	k.expect(t, "take", "unroute", "rules: delete arp delete inet")
 }
 
 // TestGone: without an offer, or after one that was withdrawn or is over, nothing stays.
@@ -138,8 +154,8 @@ func TestGone(t *testing.T) {
 // TestCannotStay: the address leaves the link all the same.
 func TestCannotStay(t *testing.T) {
 	for failing, want := range map[string][]string{
-		"lo: AddAddress":              {"give up"},
-		"rules: delete arp table arp": {"lo: AddAddress", "give up"},
+		"route": {"give up"},
+		"rules: delete arp delete inet table arp": {"route", "give up"},
 	} {
 		s, k := newSide()
 		_ = s.Take()
@@ -151,7 +167,7 @@ func TestCannotStay(t *testing.T) {
 		}
 		k.expect(t, want...)
 		s.Tick(start, false)
-		k.expect(t, "lo: RemoveAddress", "rules: delete arp")
+		k.expect(t, "unroute", "rules: delete arp delete inet")
 	}
 }
 
@@ -167,7 +183,7 @@ func TestComesBack(t *testing.T) {
 	}
 	k.expect(t, "take") // the router does not wait for more
 	s.Tick(start, false)
-	k.expect(t, "lo: RemoveAddress", "rules: delete arp")
+	k.expect(t, "unroute", "rules: delete arp delete inet")
 }
 
 // TestExpect: packets are passed on from before the address comes, for Window and a
@@ -277,7 +293,7 @@ func TestCloseCleans(t *testing.T) {
 	if err := s.Close(); err != nil || s.For().IsValid() || s.Tick(start.Add(time.Hour), false) {
 		t.Errorf("passing: %t, %v", s.For().IsValid(), err)
 	}
-	k.expect(t, "rules: delete netdev", "lo: RemoveAddress", "rules: delete arp")
+	k.expect(t, "rules: delete netdev", "unroute", "rules: delete arp delete inet")
 	if err := s.Expect(start, former, nil); err == nil || k.since() != nil {
 		t.Errorf("after the end: %v", err)
 	}

@@ -10,7 +10,7 @@ import (
 	"kuorum/internal/host"
 )
 
-// table is the name of our own nftables tables, of the families netdev and arp.
+// table is the name of our own nftables tables, of the families netdev, arp and inet.
 const table = "kuorum-vip"
 
 // known is how long a connection without a packet is remembered as one of the new
@@ -23,10 +23,7 @@ const known = 2 * Window
 // has already. Rules of the netdev family see packets before the kernel asks whose
 // the address is.
 func heirRules(p Place, from netip.Addr, mac net.HardwareAddr, own []netip.AddrPort) string {
-	ip, kind := "ip", "ipv4_addr"
-	if p.Front.Addr().Is6() {
-		ip, kind = "ip6", "ipv6_addr"
-	}
+	ip, kind := p.family()
 	elements := ""
 	if len(own) > 0 {
 		list := make([]string, len(own))
@@ -35,7 +32,6 @@ func heirRules(p Place, from netip.Addr, mac net.HardwareAddr, own []netip.AddrP
 		}
 		elements = "\n\t\telements = { " + strings.Join(list, ", ") + " }"
 	}
-	ours := fmt.Sprintf("%s daddr %s tcp dport %d", ip, p.Front.Addr(), p.Front.Port())
 	return fmt.Sprintf(`table netdev %[1]s {
 	set own {
 		type %[2]s . inet_service
@@ -50,14 +46,31 @@ func heirRules(p Place, from netip.Addr, mac net.HardwareAddr, own []netip.AddrP
 		%[6]s ether saddr != %[8]s fwd %[7]s to %[9]s device "%[5]s"
 	}
 }
-`, table, kind, int(known.Seconds()), elements, p.Link, ours, ip, mac, from)
+`, table, kind, int(known.Seconds()), elements, p.Link, p.ours(), ip, mac, from)
 }
 
-// silence are the former holder's rules for IPv4: it does not say that the address
-// is here, neither when asked nor as the sender of its own questions. The kernel
-// itself keeps silent about IPv6 addresses of another link.
-func silence(p Place) string {
-	return fmt.Sprintf(`table arp %[1]s {
+// family is what nft calls the address's protocol, and the type of its addresses.
+func (p Place) family() (ip, kind string) {
+	if p.Front.Addr().Is6() {
+		return "ip6", "ipv6_addr"
+	}
+	return "ip", "ipv4_addr"
+}
+
+// ours matches the packets that clients send.
+func (p Place) ours() string {
+	ip, _ := p.family()
+	return fmt.Sprintf("%s daddr %s tcp dport %d", ip, p.Front.Addr(), p.Front.Port())
+}
+
+// formerRules are the former holder's, in place of all that it had: it does not say
+// that the address is here, neither when asked nor as the sender of its own questions.
+// The kernel itself keeps silent about IPv6 addresses that no link has.
+func formerRules(p Place) string {
+	if p.Front.Addr().Is6() {
+		return withoutFormer()
+	}
+	return withoutFormer() + fmt.Sprintf(`table arp %[1]s {
 	chain in {
 		type filter hook input priority 0; policy accept;
 		arp daddr ip %[2]s drop
@@ -69,6 +82,21 @@ func silence(p Place) string {
 }
 `, table, p.Front.Addr(), p.Own)
 }
+
+// bar drops the first packet of connections that do not come by the link. Those that
+// do are let in: they come only if the address is here again, and must not wait for nft.
+func bar(p Place) string {
+	return fmt.Sprintf(`table inet %s {
+	chain in {
+		type filter hook input priority 0; policy accept;
+		iifname != "%s" %s tcp flags & (syn | ack) == syn drop
+	}
+}
+`, table, p.Link, p.ours())
+}
+
+// withoutFormer removes all rules of a former holder.
+func withoutFormer() string { return without("arp") + without("inet") }
 
 // without removes a table, there or not: adding first, since deleting what is not
 // there is an error.

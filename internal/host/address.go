@@ -76,6 +76,37 @@ func RemoveAddress(link string, address netip.Addr) error {
 	return nil
 }
 
+// AddLocalRoute has this machine take packets for address, and answer from it, without
+// having it on a link; there already is no error. Connections that begin here come from
+// source, the machine's own, and so outlast the route: from an address that has gone
+// they could send nothing, and would hear of no end.
+func AddLocalRoute(address, source netip.Addr) error {
+	route := localRoute(address)
+	route.Src = source.AsSlice()
+	// Behind the kernel's own route, which is there while a link has the address.
+	if err := netlink.RouteAppend(route); err != nil && !errors.Is(err, unix.EEXIST) {
+		return fmt.Errorf("cannot add a local route for %s: %w", address, err)
+	}
+	return nil
+}
+
+// RemoveLocalRoute removes what AddLocalRoute has added, now or in an earlier run; not
+// there is no error. A link that has the address keeps it.
+func RemoveLocalRoute(address netip.Addr) error {
+	if err := netlink.RouteDel(localRoute(address)); err != nil && !errors.Is(err, unix.ESRCH) {
+		return fmt.Errorf("cannot remove the local route for %s: %w", address, err)
+	}
+	return nil
+}
+
+func localRoute(address netip.Addr) *netlink.Route {
+	const loopback = 1 // its index, in every network namespace
+	return &netlink.Route{
+		LinkIndex: loopback, Dst: netOf(single(address)), Table: unix.RT_TABLE_LOCAL,
+		Type: unix.RTN_LOCAL, Scope: netlink.SCOPE_HOST, Protocol: unix.RTPROT_STATIC,
+	}
+}
+
 func single(address netip.Addr) netip.Prefix { return netip.PrefixFrom(address, address.BitLen()) }
 
 // AnnounceAddresses tells the neighbours on a link once that addresses are here, so

@@ -27,7 +27,7 @@ import (
 const virtualIP = "198.18.0.254"
 
 // holders are the machines that have the virtual IP on a link, and so tell their
-// neighbours: one that had it before may still have it on its loopback.
+// neighbours.
 func (l *lab) holders(t *testing.T, among ...string) []string {
 	t.Helper()
 	var has []string
@@ -474,7 +474,7 @@ func TestMovesKeepConnections(t *testing.T) {
 	watch(heir)
 	for _, name := range []string{holder, heir} {
 		eventually(t, 30*time.Second, func() error { // until all know that there are no connections
-			out := l.on(t, name, "nft", "list", "tables") + l.on(t, name, "ip", "address", "show", "dev", "lo")
+			out := l.on(t, name, "nft", "list", "tables") + l.on(t, name, "ip", "route", "show", "table", "local", "dev", "lo")
 			if strings.Contains(out, "kuorum-vip") || strings.Contains(out, virtualIP) {
 				return fmt.Errorf("%s still has\n%s", name, out)
 			}
