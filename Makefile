@@ -14,6 +14,8 @@ kuorum  = bin/kuorum
 runner  = build/conformance/bin/conformance
 bundled = $$(test -e internal/bundle/data/manifest.json && echo bundled)
 lint    = $(go) tool -modfile=tools/go.mod golangci-lint
+# go test -v, and at its end once more what has failed: an hour's log is long.
+summed  = $(go) tool -modfile=tools/go.mod gotestsum --format=standard-verbose --
 
 help: ## list the targets
 	@sed -n 's/^\([a-z]*\):[^#]*## \(.*\)/  \1\t\2/p' $(MAKEFILE_LIST) | expand -t 15
@@ -50,7 +52,7 @@ emulated:
 native:
 	$(go) test -count=1 -timeout=3m -p=1 -tags lab -run='^TestReal' ./internal/testnet ./internal/relocation ./internal/etcd ./internal/fault ./internal/vrrp ./internal/tickle ./internal/handover ./internal/loadbalancer ./internal/netpolicy ./internal/addresspool
 	$(go) test -count=1 -timeout=10m -tags lab -run='^TestReal' ./internal/export
-	$(go) test -count=1 -timeout=80m -tags lab -v ./test/lab
+	$(summed) -count=1 -timeout=80m -tags lab ./test/lab
 
 runner:
 	$(go) run ./cmd/mkbundle needs tests
