@@ -339,7 +339,15 @@ func TestRenewNow(t *testing.T) {
 	}
 	deployHello(t, l)
 	exec := func() {
-		l.on(t, "cp2", "env", "KUBECTL_REMOTE_COMMAND_WEBSOCKETS=false", "kuorum", "kubectl", "--server=https://198.18.0.12:6444", "exec", "deployment/hello", "--", "/hello", "get", "http://127.0.0.1:8080")
+		argv := []string{"env", "KUBECTL_REMOTE_COMMAND_WEBSOCKETS=false", "kuorum", "kubectl", "--server=https://198.18.0.12:6444", "exec", "deployment/hello", "--", "/hello", "get", "http://127.0.0.1:8080"}
+		r := l.tryOn(t, "cp2", argv...)
+		if strings.Contains(r.talk, "Authorization error (user=kube-apiserver-kubelet-client") {
+			t.Log("the one request that a kubelet loses for its new certificate was about this exec (ADR 0017)")
+			r = l.tryOn(t, "cp2", argv...)
+		}
+		if r.code != 0 {
+			t.Fatalf("exec ends with %d: %s", r.code, r.talk)
+		}
 	}
 	for range 3 { // the API server shows kubelets another certificate each time, which it reads once a second at most
 		exec()
