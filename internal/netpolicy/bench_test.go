@@ -56,7 +56,7 @@ func BenchmarkCompile(b *testing.B) {
 	b.ReportAllocs()
 	var r Rules
 	for b.Loop() {
-		r = Compile(w, IPv4Only)
+		r = Compile(w, IPv4Only, Rules{})
 	}
 	held(b, r)
 }
@@ -64,11 +64,11 @@ func BenchmarkCompile(b *testing.B) {
 // BenchmarkOneMore is what a pod that comes costs.
 func BenchmarkOneMore(b *testing.B) {
 	few, w := oneMore()
-	before := Compile(few, IPv4Only)
+	before := Compile(few, IPv4Only, Rules{})
 	b.ReportAllocs()
 	change := ""
 	for b.Loop() {
-		change = Recompile(w, IPv4Only, before).Change(before)
+		change = Compile(w, IPv4Only, before).Change(before)
 	}
 	b.ReportMetric(float64(len(change)), "letters")
 }

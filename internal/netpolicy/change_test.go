@@ -167,17 +167,17 @@ func (d dice) alter(pods []Pod) []Pod {
 	return pods
 }
 
-// TestRecompileIsCompile whatever was there before, and leaves that as it was.
-func TestRecompileIsCompile(t *testing.T) {
+// TestRulesBeforeChangeNothing of those that are made, whatever they are, and stay as they were.
+func TestRulesBeforeChangeNothing(t *testing.T) {
 	d := dice{rand.New(rand.NewPCG(2, 2)), IPv4Only}
 	var before Rules
 	c := d.cluster()
 	for range 5_000 {
 		c = d.next(c)
 		w, was := c.world(t), before.Script()
-		r := Recompile(w, IPv4Only, before)
-		if want, got := Compile(w, IPv4Only).Script(), r.Script(); want != got {
-			t.Fatalf("(-Compile +Recompile):\n%s\nafter\n%s", cmp.Diff(want, got), was)
+		r := Compile(w, IPv4Only, before)
+		if want, got := Compile(w, IPv4Only, Rules{}).Script(), r.Script(); want != got {
+			t.Fatalf("(-from nothing +from the rules before):\n%s\nafter\n%s", cmp.Diff(want, got), was)
 		}
 		if is := before.Script(); is != was {
 			t.Fatalf("the rules before have changed (-was +is):\n%s", cmp.Diff(was, is))
@@ -186,11 +186,11 @@ func TestRecompileIsCompile(t *testing.T) {
 	}
 }
 
-// TestRecompileAfterAnotherFamily keeps nothing: neither ranges nor the types of sets would fit.
-func TestRecompileAfterAnotherFamily(t *testing.T) {
+// TestRulesBeforeOfAnotherFamily are not kept: neither ranges nor the types of sets would fit.
+func TestRulesBeforeOfAnotherFamily(t *testing.T) {
 	w := wide()
 	w.Pods = append(w.Pods, Pod{Namespace: "shop", Address: netip.MustParseAddr("fd00::1"), Here: true})
-	if want, got := Compile(w, IPv6).Script(), Recompile(w, IPv6, Compile(w, IPv4)).Script(); want != got {
+	if want, got := Compile(w, IPv6, Rules{}).Script(), Compile(w, IPv6, Compile(w, IPv4, Rules{})).Script(); want != got {
 		t.Errorf("the script has %d letters, want %d", len(got), len(want))
 	}
 }
@@ -203,7 +203,7 @@ func TestChangeLeadsToTheSameAsScript(t *testing.T) {
 	c := d.cluster()
 	for range 1_000 {
 		c = d.next(c)
-		r := Recompile(c.world(t), IPv4Only, before)
+		r := Compile(c.world(t), IPv4Only, before)
 		change := r.Change(before)
 		if err := changed.load(change); err != nil {
 			t.Fatalf("%v\nin\n%s\nafter\n%s", err, change, before.Script())
@@ -214,7 +214,7 @@ func TestChangeLeadsToTheSameAsScript(t *testing.T) {
 		if diff := cmp.Diff(replaced, changed, cmp.AllowUnexported(kernel{})); diff != "" {
 			t.Fatalf("the kernel's state (-by Script +by Change):\n%s\nafter\n%s", diff, change)
 		}
-		if again := Compile(c.world(t), IPv4Only).Change(r); again != "" {
+		if again := Compile(c.world(t), IPv4Only, Rules{}).Change(r); again != "" {
 			t.Fatalf("nothing changes, but is loaded:\n%s", again)
 		}
 		before = r
@@ -223,7 +223,7 @@ func TestChangeLeadsToTheSameAsScript(t *testing.T) {
 
 // TestOneMorePodIsElementsOnly: no rule changes for it, so it costs little in a large table.
 func TestOneMorePodIsElementsOnly(t *testing.T) {
-	change := Compile(large(1001), IPv4Only).Change(Compile(large(1000), IPv4Only))
+	change := Compile(large(1001), IPv4Only, Rules{}).Change(Compile(large(1000), IPv4Only, Rules{}))
 	if change == "" {
 		t.Fatal("nothing changes")
 	}
@@ -249,7 +249,7 @@ func wide() World {
 
 // TestManyPeersAndPorts are no rule for each pair of them: who may write one policy could have all machines load none.
 func TestManyPeersAndPorts(t *testing.T) {
-	if rules := strings.Count(Compile(wide(), IPv4Only).Script(), "add rule"); rules > 2100 {
+	if rules := strings.Count(Compile(wide(), IPv4Only, Rules{}).Script(), "add rule"); rules > 2100 {
 		t.Errorf("1,000 peers and 1,000 ports are %d rules", rules)
 	}
 }
@@ -265,7 +265,7 @@ func TestTwoPodsOfOneAddress(t *testing.T) {
 			PolicySpec{PolicyTypes: []string{"Ingress"}, Ingress: []Rule{{From: []Peer{{NamespaceSelector: &Selector{}}}}}},
 		})
 	}
-	if err := new(kernel).load(Compile(w, IPv4Only).Script()); err != nil {
+	if err := new(kernel).load(Compile(w, IPv4Only, Rules{}).Script()); err != nil {
 		t.Error(err)
 	}
 }
@@ -281,7 +281,8 @@ func TestLongSelectors(t *testing.T) {
 	r := Compile(World{
 		Pods:     []Pod{{Namespace: "shop", Address: netip.MustParseAddr("10.0.0.1"), Here: true}},
 		Policies: []Policy{{Metadata{Namespace: "shop", Name: "long"}, PolicySpec{PolicyTypes: []string{"Ingress"}, Ingress: []Rule{{From: peers}}}}},
-	}, IPv4Only)
+	}, IPv4Only, Rules{})
+
 	if err := new(kernel).load(r.Script()); err != nil {
 		t.Error(err)
 	}
@@ -390,15 +391,15 @@ func TestScriptReadsWell(t *testing.T) {
 			{Metadata{Namespace: "blog", Name: "elsewhere"}, PolicySpec{PolicyTypes: []string{"Egress"}}},
 		},
 	}
-	if diff := cmp.Diff(wellRead, Compile(w, IPv4Only).Script()); diff != "" {
+	if diff := cmp.Diff(wellRead, Compile(w, IPv4Only, Rules{}).Script()); diff != "" {
 		t.Errorf("the script (-want +got):\n%s", diff)
 	}
 	// Where pods have IPv6 that is left to the other table.
-	if diff := cmp.Diff(strings.Replace(wellRead, "add rule inet kuorum-policy sources meta nfproto ipv6 drop\n", "", 1), Compile(w, IPv4).Script()); diff != "" {
+	if diff := cmp.Diff(strings.Replace(wellRead, "add rule inet kuorum-policy sources meta nfproto ipv6 drop\n", "", 1), Compile(w, IPv4, Rules{}).Script()); diff != "" {
 		t.Errorf("the script beside that of IPv6 (-want +got):\n%s", diff)
 	}
 	w.Policies = w.Policies[2:]
-	if diff := cmp.Diff(wellReadSix, Compile(w, IPv6).Script()); diff != "" {
+	if diff := cmp.Diff(wellReadSix, Compile(w, IPv6, Rules{}).Script()); diff != "" {
 		t.Errorf("the script of IPv6 (-want +got):\n%s", diff)
 	}
 }

@@ -10,12 +10,10 @@ import (
 // have, because one of them is about to go, is both of them to others, and is kept to the policies of one. A machine without
 // any pod that a policy selects has rules too: its pods could pretend to be others to those of other machines.
 //
-// The rules keep parts of w: nobody may change its maps and slices afterwards.
-func Compile(w World, f Family) Rules { return Recompile(w, f, Rules{}) }
-
-// Recompile makes the same as Compile, sooner where w is much like the world of before: it keeps the chains of policies
-// that have not changed, and the sets that no pod has entered or left. The rules before stay as they are.
-func Recompile(w World, f Family, before Rules) Rules {
+// Whatever before is, the zero value too, the rules are the same; they are made sooner where its world was much like w: the chains
+// of policies that have not changed are kept, and the sets that no pod has entered or left. The rules before stay as they are.
+// The new ones keep parts of w: nobody may change its maps and slices afterwards.
+func Compile(w World, f Family, before Rules) Rules {
 	if len(w.Policies) == 0 {
 		return Rules{family: f}
 	}

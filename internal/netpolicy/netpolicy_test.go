@@ -65,7 +65,7 @@ func judge(t *testing.T, d dice, packets int) (passed int) {
 	t.Helper()
 	c := d.cluster()
 	w := c.world(t)
-	r := Compile(w, d.family)
+	r := Compile(w, d.family, Rules{})
 	for range packets {
 		p := d.packet(c)
 		want := c.allows(p)
@@ -109,11 +109,11 @@ func TestPodOfAnUnknownNamespace(t *testing.T) {
 			PolicyTypes: []string{"Ingress"}, Ingress: []Rule{{From: []Peer{{NamespaceSelector: &trusted}}}},
 		}}},
 	}
-	if Compile(w, IPv4Only).lets(packet{guest, db, "TCP", 80}) {
+	if Compile(w, IPv4Only, Rules{}).lets(packet{guest, db, "TCP", 80}) {
 		t.Error("a pod is let in before anybody knows what its namespace is")
 	}
 	w.Namespaces["guest"] = map[string]string{"kubernetes.io/metadata.name": "guest"}
-	if !Compile(w, IPv4Only).lets(packet{guest, db, "TCP", 80}) {
+	if !Compile(w, IPv4Only, Rules{}).lets(packet{guest, db, "TCP", 80}) {
 		t.Error("it is not let in when its namespace is known")
 	}
 }

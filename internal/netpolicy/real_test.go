@@ -53,7 +53,7 @@ func TestRealChange(t *testing.T) {
 	c := d.cluster()
 	for range 150 {
 		c = d.next(c)
-		r := Compile(c.world(t), IPv4Only)
+		r := Compile(c.world(t), IPv4Only, Rules{})
 		change := r.Change(before)
 		load(t, changed, change)
 		load(t, replaced, r.Script())
@@ -185,7 +185,7 @@ func TestRealPackets(t *testing.T) {
 		{From: []Peer{{PodSelector: &client}}, Ports: []Port{{Port: "http"}, {Protocol: "UDP", Port: 53.0}}},
 		{From: []Peer{{IPBlock: &IPBlock{"10.79.0.0/24", []string{"10.79.0.2/32"}}}}, Ports: []Port{{Port: 9000.0, EndPort: 9002}}},
 	}}}}
-	some := Compile(w, IPv4Only)
+	some := Compile(w, IPv4Only, Rules{})
 	load(t, machines["node"], some.Change(Rules{}))
 	expect(t, machines, map[string]bool{
 		"client tcp 10.79.0.1:8080": true, "stranger tcp 10.79.0.1:8080": false, // a named port, for pods of the namespace
@@ -201,7 +201,7 @@ func TestRealPackets(t *testing.T) {
 		t.Fatal("there is no connection to keep")
 	}
 	w.Policies = []Policy{{Metadata{Namespace: "shop", Name: "nothing"}, PolicySpec{PolicyTypes: []string{"Ingress", "Egress"}}}}
-	load(t, machines["node"], Compile(w, IPv4Only).Change(some))
+	load(t, machines["node"], Compile(w, IPv4Only, Rules{}).Change(some))
 	expect(t, machines, map[string]bool{
 		"client tcp 10.79.0.1:8080": false, "client tcp 169.254.1.1:8080": false, "stranger tcp 169.254.1.1:8080": true, // the node itself
 		"client tcp [fe80::1%eth0]:8080": false, "node tcp 10.79.0.1:8080": true, "web tcp 10.96.0.1:8080": true,
@@ -249,7 +249,7 @@ func TestRealForgery(t *testing.T) {
 	}}
 	machines := node(t, w.Pods)
 	w.Policies = []Policy{{Metadata{Namespace: "elsewhere", Name: "none"}, PolicySpec{PolicyTypes: []string{"Ingress"}}}}
-	load(t, machines["node"], Compile(w, IPv4Only).Script())
+	load(t, machines["node"], Compile(w, IPv4Only, Rules{}).Script())
 	forger := machines["forger"]
 	for _, address := range []string{"10.79.0.3", "203.0.113.1"} {
 		forger.Run("ip", "address", "add", address+"/32", "dev", "lo")
@@ -289,5 +289,5 @@ func TestRealManyExceptions(t *testing.T) {
 			PolicyTypes: []string{"Egress"}, Egress: []Rule{{To: []Peer{{IPBlock: &IPBlock{"0.0.0.0/0", except}}}}},
 		}}},
 	}
-	load(t, testnet.New(t).Namespace, Compile(w, IPv4Only).Script())
+	load(t, testnet.New(t).Namespace, Compile(w, IPv4Only, Rules{}).Script())
 }

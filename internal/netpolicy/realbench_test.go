@@ -13,7 +13,7 @@ import (
 func BenchmarkRealLoad(b *testing.B) {
 	w, n := large(1000), testnet.New(b).Namespace
 	for b.Loop() {
-		load(b, n, Compile(w, IPv4Only).Script())
+		load(b, n, Compile(w, IPv4Only, Rules{}).Script())
 	}
 }
 
@@ -21,11 +21,11 @@ func BenchmarkRealLoad(b *testing.B) {
 func BenchmarkRealOneMore(b *testing.B) {
 	few, more := oneMore()
 	n := testnet.New(b).Namespace
-	has := Compile(few, IPv4Only)
+	has := Compile(few, IPv4Only, Rules{})
 	load(b, n, has.Script())
 	b.ResetTimer()
 	for b.Loop() {
-		next := Recompile(more, IPv4Only, has)
+		next := Compile(more, IPv4Only, has)
 		load(b, n, next.Change(has))
 		has, few, more = next, more, few
 	}

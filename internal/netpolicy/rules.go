@@ -50,7 +50,7 @@ type Rules struct {
 	family Family
 	sets   map[string]set
 	chains map[string][]line // without those of base, which never change
-	// What they were made of, for Recompile.
+	// What they were made of, for the next Compile.
 	census census
 	plans  map[policyID]*plan
 }
@@ -260,7 +260,7 @@ func differ(before, after []string) (gone, come []string) {
 	return append(gone, before...), append(come, after...)
 }
 
-// identical tells whether two slices are one and the same, as most are after Recompile: nobody changes any.
+// identical tells whether two slices are one and the same, as most are from one Compile to the next: nobody changes any.
 func identical[T any](a, b []T) bool { return len(a) == len(b) && (len(a) == 0 || &a[0] == &b[0]) }
 
 func sameLines(a, b []line) bool { return identical(a, b) || slices.EqualFunc(a, b, line.equal) }

@@ -63,7 +63,7 @@ func TestRefusedPolicyLetsNothingThrough(t *testing.T) {
 		c.put(inbound("p7", 666), inbound("p70", 666))
 		k, log := newTestKeeper(t, c, &m.machine)
 		compile := func(w netpolicy.World, before netpolicy.Rules) netpolicy.Rules {
-			return netpolicy.Recompile(w, netpolicy.IPv4Only, before)
+			return netpolicy.Compile(w, netpolicy.IPv4Only, before)
 		}
 		k.kernel = &table[netpolicy.Rules]{name: netpolicy.IPv4Only.Table(), compile: compile, nft: m.nft}
 		keep(t, k)

@@ -51,7 +51,7 @@ func (f families) lost(ctx context.Context) (any bool) {
 
 func rulesOf(f netpolicy.Family) kernel {
 	compile := func(w netpolicy.World, before netpolicy.Rules) netpolicy.Rules {
-		return netpolicy.Recompile(w, f, before)
+		return netpolicy.Compile(w, f, before)
 	}
 	return &table[netpolicy.Rules]{name: f.Table(), always: netpolicy.Always, compile: compile, nft: nft}
 }
