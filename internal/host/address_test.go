@@ -9,6 +9,7 @@ import (
 	"net/netip"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/vishvananda/netlink"
 )
@@ -115,5 +116,49 @@ func TestTickle(t *testing.T) {
 	}
 	if _, err := tickle(from, netip.MustParseAddrPort("[fd77::1]:51234")); err == nil {
 		t.Error("a client of IPv6 is tickled")
+	}
+}
+
+// TestLocalRouteComesAndGoes, of both families, any number of times; a link that has the address keeps it.
+func TestLocalRouteComesAndGoes(t *testing.T) {
+	if err := elsewhere(NetworkNamespace, func() error {
+		link := &netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: "eth0"}, PeerName: "peer"}
+		return errors.Join(netlink.LinkAdd(link), LinkUp("lo"), LinkUp("eth0"), LinkUp("peer"),
+			routeComesAndGoes(netip.MustParseAddr("10.1.2.3"), netip.MustParseAddr("10.1.2.1")),
+			routeComesAndGoes(netip.MustParseAddr("fd77::100"), netip.MustParseAddr("fd77::1")))
+	}); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func routeComesAndGoes(address, own netip.Addr) error {
+	add := func() error { return errors.Join(AddLocalRoute(address, own), AddLocalRoute(address, own)) }
+	remove := func() error { return errors.Join(RemoveLocalRoute(address), RemoveLocalRoute(address)) }
+	from := func(want string) error { // the source of a connection with address
+		got := "nowhere"
+		if routes, err := netlink.RouteGet(address.AsSlice()); err == nil {
+			got = routes[0].Src.String()
+		}
+		if got != want {
+			return fmt.Errorf("%s is reached from %s, want %s", address, got, want)
+		}
+		return nil
+	}
+	return errors.Join(AddAddress("eth0", own), add(), from(own.String()), remove(), from("nowhere"), linkKeeps(address, add, remove))
+}
+
+func linkKeeps(address netip.Addr, add, remove func() error) error {
+	if err := errors.Join(add(), AddAddress("eth0", address), remove()); err != nil {
+		return err
+	}
+	// The kernel adds its own route for an address of IPv6 a moment later.
+	for end := time.Now().Add(5 * time.Second); ; {
+		routes, err := netlink.RouteGet(address.AsSlice())
+		if err == nil && routes[0].Src.Equal(address.AsSlice()) {
+			return nil
+		}
+		if time.Now().After(end) {
+			return fmt.Errorf("the link has lost its route for %s: %v, %w", address, routes, err)
+		}
 	}
 }
