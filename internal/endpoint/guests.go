@@ -176,30 +176,43 @@ const (
 // those with its own API server itself: that tells its clients (GOAWAY). When ctx
 // ends the address is here again, or this process ends.
 func (k *keeper) seeOut(ctx context.Context) {
-	side, end := k.moves(), time.Now().Add(handover.Window)
+	side := k.moves()
 	left := k.clients.Each(func(io.Closer) {})
 	k.log.InfoContext(ctx, "the virtual IP has moved, its connections stay until they end", "connections", left)
-	for side.Stays() && time.Now().Before(end) {
-		if !wait(ctx, 100*time.Millisecond) {
-			return
-		}
-		if k.clients.Each(closeQuiet) > 0 {
-			continue
-		}
-		side.Bar() // this machine's own processes still find the address here, and connect anew
-		if !wait(ctx, partingTime) {
-			return
-		}
-		if k.clients.Each(func(io.Closer) {}) == 0 {
-			break
-		}
-		side.Unbar()
-	}
-	if side.Stays() {
+	if outlast(ctx, side, k.clients.Each) && side.Stays() {
 		k.clients.Close()
 		side.Leave()
 		k.tick() // now: who connects from here must find the new holder
 	}
+}
+
+// former is the part of a *handover.Side that is a former holder's.
+type former interface {
+	Stays() bool
+	Bar()
+	Unbar()
+}
+
+// outlast waits until no client is left and none can come, or the window is over, and reports
+// whether ctx goes on. each does something with every client, and counts them.
+func outlast(ctx context.Context, side former, each func(func(io.Closer)) int) bool {
+	for end := time.Now().Add(handover.Window); side.Stays() && time.Now().Before(end); {
+		if !wait(ctx, 100*time.Millisecond) {
+			return false
+		}
+		if each(closeQuiet) > 0 {
+			continue
+		}
+		side.Bar() // this machine's own processes still find the address here, and connect anew
+		if !wait(ctx, partingTime) {
+			return false
+		}
+		if each(func(io.Closer) {}) == 0 {
+			break
+		}
+		side.Unbar()
+	}
+	return true
 }
 
 // tick ends what time ends of moves.

@@ -1,0 +1,53 @@
+package endpoint
+
+import (
+	"io"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"kuorum/internal/handover"
+)
+
+// door is a former holder, at which somebody is connected at times.
+type door struct {
+	barred time.Time // zero: it is open
+	bars   int
+}
+
+func (*door) Stays() bool { return true }
+func (d *door) Bar()      { d.barred, d.bars = time.Now(), d.bars+1 }
+func (d *door) Unbar()    { d.barred = time.Time{} }
+
+// The address goes only when nobody has been able to connect for partingTime; who came just before is served, with the door open.
+func TestFormerHolderIsBarredBeforeItLeaves(t *testing.T) {
+	const ms = time.Millisecond
+	for name, tt := range map[string]struct {
+		from, until time.Duration // a client is connected
+		bars        int
+		ends        time.Duration
+	}{
+		"nobody is left":      {0, 0, 1, 100*ms + partingTime},
+		"one stays for long":  {0, time.Second, 1, time.Second + partingTime},
+		"one has just come":   {150 * ms, time.Second, 2, time.Second + partingTime},
+		"one never has ended": {0, time.Hour, 0, handover.Window},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				d, start := new(door), time.Now()
+				outlast(t.Context(), d, func(func(io.Closer)) int {
+					if now := time.Since(start); now < tt.from || now >= tt.until {
+						return 0
+					}
+					if !d.barred.IsZero() && time.Since(d.barred) > partingTime {
+						t.Error("nobody can connect, and the address stays")
+					}
+					return 1
+				})
+				if took := time.Since(start); took != tt.ends || d.bars != tt.bars || tt.bars > 0 && time.Since(d.barred) != partingTime {
+					t.Errorf("it leaves after %v and %d bars, the last at %v; want %v and %d", took, d.bars, d.barred.Sub(start), tt.ends, tt.bars)
+				}
+			})
+		})
+	}
+}
