@@ -24,6 +24,7 @@ type apiServer struct {
 	code     atomic.Int64 // what /readyz answers
 	body     atomic.Pointer[string]
 	mute     atomic.Bool // its etcd hangs: pings are answered
+	starved  atomic.Bool // it does not get to read anything, not even from its cache
 	checks   atomic.Int64
 	accepted atomic.Int64
 	slow     atomic.Int64  // requests of /slow begun
@@ -61,8 +62,9 @@ func (s *apiServer) start() {
 	ln = stallingListener{ln, s}
 	mux := http.NewServeMux()
 	mux.HandleFunc("/readyz", s.readyz)
-	mux.HandleFunc(read, func(_ http.ResponseWriter, r *http.Request) {
-		if s.mute.Load() {
+	mux.HandleFunc(fromEtcd, func(_ http.ResponseWriter, r *http.Request) {
+		cached := r.URL.Query().Get("resourceVersion") == "0"
+		if s.starved.Load() || s.mute.Load() && !cached {
 			<-r.Context().Done()
 		}
 	})

@@ -61,8 +61,6 @@ type probe struct {
 	// away tells that not even the backend's kernel answers. It is known long before a
 	// check has ended that takes a slow backend into account.
 	away *atomic.Bool
-	// pressed tells whether the backend is to do some work: clients have waited since it last did.
-	pressed func() bool
 	// waiting is host.Waiting: what is slow while all processors are taken is not dead. The
 	// backend may be on this machine, or in a lab share its processors.
 	waiting func() time.Duration
@@ -71,7 +69,7 @@ type probe struct {
 }
 
 func newProbe(cfg Config, address string, pace *pace, hurried func() bool) *probe {
-	return &probe{cfg: cfg, address: address, pace: pace, hurried: hurried, away: new(atomic.Bool), pressed: func() bool { return false }, waiting: host.Waiting, unheard: unacknowledged}
+	return &probe{cfg: cfg, address: address, pace: pace, hurried: hurried, away: new(atomic.Bool), waiting: host.Waiting, unheard: unacknowledged}
 }
 
 // check takes at most five times the configured timeout. It is not safe for
@@ -82,37 +80,26 @@ func (p *probe) check(ctx context.Context) result {
 	if v != ready {
 		p.ready = time.Time{}
 	}
-	r := result{verdict: v, err: err, begun: start, latency: time.Since(start), works: p.ready}
-	if v == ready && p.pressed() {
-		r.did = p.work(ctx)
-	}
-	return r
+	return result{verdict: v, err: err, begun: start, latency: time.Since(start), works: p.ready}
 }
 
-// read is what every cluster has: an API server answers from its etcd, when that has a leader, while
-// what it says of itself may be a second old.
-const read = "/api/v1/namespaces/default"
+// Every cluster has the namespace "default". An API server reads it from its etcd, when that has a leader, while
+// what it says of itself may be a second old; or from its watch cache, which is the same work but for etcd.
+const (
+	fromEtcd  = "/api/v1/namespaces/default"
+	fromCache = fromEtcd + "?resourceVersion=0"
+)
 
-// work tells when the backend was asked to do some work; zero if it did not. Where nobody has given
-// this process the right to read (a cluster of an older version), each seems to.
-func (p *probe) work(ctx context.Context) time.Time {
-	ctx, cancel := context.WithTimeout(ctx, time.Duration(p.cfg.Timeout))
-	defer cancel()
-	asked := time.Now()
-	if _, err := p.connect(ctx); err != nil {
-		return time.Time{}
-	}
-	raw := p.raw
-	defer time.AfterFunc(resending, func() { p.away.Store(p.unheard(raw)) }).Stop()
-	resp, err := p.get(ctx, read)
+// read tells whether the backend has done as it was asked, on the connection that is there; several may read at a time.
+// Where nobody has given this process the right to (a cluster of an older version), each seems to.
+func (p *probe) read(ctx context.Context, path string) bool {
+	resp, err := p.get(ctx, path)
 	if err != nil {
-		return time.Time{}
+		return false
 	}
 	defer func() { _ = resp.Body.Close() }()
-	if resp.StatusCode >= http.StatusInternalServerError || resp.StatusCode == http.StatusTooManyRequests {
-		return time.Time{}
-	}
-	return asked
+	_, _ = io.Copy(io.Discard, io.LimitReader(resp.Body, maxAnswer)) // else the stream is reset
+	return resp.StatusCode < http.StatusInternalServerError && resp.StatusCode != http.StatusTooManyRequests
 }
 
 func (p *probe) get(ctx context.Context, path string) (*http.Response, error) {
@@ -211,7 +198,7 @@ func (p *probe) hear(answer <-chan error, lost func()) (spent time.Duration, lat
 		late, err = await(answer, resending)
 	}
 	for late && !p.unheard(raw) {
-		if spent >= limit && start.crowded(moment{time.Now(), p.waiting()}, taken) {
+		if spent >= limit && start.crowded(moment{time.Now(), p.waiting()}) {
 			limit = min(2*max(limit, spent), most)
 		}
 		if spent >= limit {

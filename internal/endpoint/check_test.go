@@ -2,7 +2,6 @@ package endpoint
 
 import (
 	"context"
-	"fmt"
 	"net"
 	"net/http"
 	"strings"
@@ -119,30 +118,6 @@ func TestProbeTellsStoppingFromIll(t *testing.T) {
 	if r := p.check(t.Context()); r.verdict != ready || r.works.IsZero() {
 		t.Errorf("judged %+v", r)
 	}
-}
-
-// TestProbeHasWorkDone where somebody waits: what a server says of itself may be a second old.
-func TestProbeHasWorkDone(t *testing.T) {
-	a := newAuthority(t)
-	s := newAPIServer(t, a, "s1")
-	cfg := testConfig(a, s).withDefaults()
-	cfg.Timeout = cluster.Duration(50 * time.Millisecond)
-	p := lone(cfg, s)
-	defer p.close()
-	works := func(want bool) {
-		t.Helper()
-		eventually(t, fmt.Sprintf("ready, and works: %t", want), func() bool {
-			r := p.check(t.Context())
-			return r.verdict == ready && !r.did.IsZero() == want
-		})
-	}
-	works(false) // nobody has asked
-	p.pressed = func() bool { return true }
-	works(true)
-	cfg.ReadyInterval = cluster.Duration(time.Hour)
-	p.cfg = cfg
-	s.mute.Store(true)
-	works(false)
 }
 
 // A server may end an idle connection just when the next question comes.

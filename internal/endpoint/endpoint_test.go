@@ -186,19 +186,19 @@ func TestCutsConnectionsToBackendThatOwesAnAnswer(t *testing.T) {
 
 // As above, and the server answers pings: that the others work is what tells.
 func TestCutsConnectionsToBackendThatHangs(t *testing.T) {
-	b, servers := three(t, func(cfg *Config) { cfg.Interval = cluster.Duration(time.Hour) })
-	clients := b.connectMany(3)
-	for _, c := range clients {
-		if c.name() != "s2" {
-			continue
-		}
-		servers[1].mute.Store(true)
-		c.send("/slow")
-		c.awaitClose()
-		b.loggedOnce("closed the connections of a backend", "backend=s2", "closed_connections=1")
-		return
+	for _, asker := range []string{"s2", "s1"} { // the client of s2 itself, or it only listens
+		t.Run(asker, func(t *testing.T) {
+			b, servers := three(t, func(cfg *Config) { cfg.Interval = cluster.Duration(time.Hour) })
+			clients := map[string]*apiClient{}
+			for _, c := range b.connectMany(3) {
+				clients[c.name()] = c
+			}
+			servers[1].mute.Store(true)
+			clients[asker].send("/slow")
+			clients["s2"].awaitClose()
+			b.loggedOnce("closed the connections of a backend", "backend=s2", "closed_connections=1")
+		})
 	}
-	t.Fatal("no connection to s2")
 }
 
 func TestDrainsBackendThatIsNotReady(t *testing.T) {

@@ -22,12 +22,13 @@ const (
 	// hangingFor is how long a client waits before all backends are asked to do some work, and
 	// provenFor how long one that has done it is not asked again: requests may take long.
 	hangingFor, provenFor = 100 * time.Millisecond, 500 * time.Millisecond
-	// leastHang is how much later than another one may do it. A disk that stands still for a moment,
-	// or a long way, is no reason to send clients elsewhere.
-	leastHang = 250 * time.Millisecond
-	// busy is the share of time with processes in wait for a processor above which it is the processors that
-	// answers wait for. taken is that above which all of them are taken, always.
-	busy, taken = 0.4, 0.9
+	// leastHang is how much later than another one may do it, counted as member.late is. A disk that stands
+	// still for a moment, or a long way, is no reason to send clients elsewhere.
+	leastHang = 6 * cachePause
+	// cachePause is from one read of a backend's cache to the next, see try.
+	cachePause = 40 * time.Millisecond
+	// taken is the share of time with processes in wait for a processor above which all of them are taken, always.
+	taken = 0.9
 )
 
 // listenIn has a backend checked at once when it stops answering its clients,
@@ -55,19 +56,129 @@ func (p *pool) listenIn(ctx context.Context) {
 func (p *pool) owing(now time.Time) []*member {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	if len(p.members) > 1 && slices.ContainsFunc(p.members, func(m *member) bool { return m.awaited.IsZero() && m.hangs(now) }) {
+		p.pressAll(now)
+		return slices.Clone(p.members)
+	}
 	var list []*member
 	for _, m := range p.members {
-		if m.awaited.at.IsZero() && len(p.members) > 1 && m.hangs(now) {
-			m.awaited, m.due, p.pressed = p.moment(now), time.Time{}, now
-		}
 		if m.state == Healthy && m.owes(now) {
 			list = append(list, m)
 		}
 	}
-	if p.pressed.Equal(now) {
-		return slices.Clone(p.members)
-	}
 	return list
+}
+
+// pressAll has every backend do some work. Also one whose own clients have asked nothing must: they may be watching,
+// and nobody else would find out that its etcd, which led, is why the others wait.
+func (p *pool) pressAll(now time.Time) {
+	p.pressed = now
+	for _, m := range p.members {
+		if m.awaited.IsZero() && m.bound(now) {
+			m.awaited = now
+		}
+		if p.owesWork(m) {
+			signal(m.press)
+		}
+	}
+}
+
+// pressAfter follows a check of m, which was in that state before. When it begins to say that it does not work, or says
+// nothing, all are put to the test: its clients may only be watching, and would wait for illFor.
+func (p *pool) pressAfter(m *member, before State, v verdict, now time.Time) {
+	if before == Healthy && (v == slow || v == ill) {
+		p.pressAll(now)
+	}
+	if p.owesWork(m) {
+		signal(m.press)
+	}
+}
+
+// owesWork tells whether m is to do some work, and is there to be asked.
+func (p *pool) owesWork(m *member) bool {
+	return m.did.Before(p.pressed) && (m.state == Healthy || m.state == Draining && !m.ill.IsZero())
+}
+
+// keepTrying has m do some work when it is pressed to, on a connection of its own: a check that waits for /readyz
+// does not delay that, nor does that delay the pings. It returns when ctx is done.
+func (p *pool) keepTrying(ctx context.Context, m *member) {
+	probe := newProbe(p.cfg, m.Address, nil, nil)
+	defer probe.close()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-m.press:
+		}
+		if p.locked(p.owesWork, m) && !p.try(ctx, m, probe) {
+			probe.close()
+		}
+	}
+}
+
+// try has m read from etcd, for Timeout at most, and tells whether it did. While another does and m does not, it is asked
+// to read from its cache as well: one that does so time and again has a processor, and it is etcd that it waits for.
+func (p *pool) try(ctx context.Context, m *member, probe *probe) (did bool) {
+	ctx, cancel := context.WithTimeout(ctx, time.Duration(p.cfg.Timeout))
+	defer cancel()
+	if _, err := probe.connect(ctx); err != nil {
+		return false
+	}
+	var control sync.WaitGroup
+	defer control.Wait()
+	trying, end := context.WithCancel(ctx)
+	defer end()
+	control.Go(func() {
+		for wait(trying, cachePause) {
+			if p.locked(p.behind, m) && probe.read(ctx, fromCache) {
+				p.noteCached(m)
+			}
+		}
+	})
+	for {
+		if asked := time.Now(); probe.read(ctx, fromEtcd) {
+			p.noteWork(m, asked)
+			return true
+		}
+		if !wait(ctx, hopefulInterval) {
+			return false
+		}
+	}
+}
+
+// locked is a question about m by who has not the mutex.
+func (p *pool) locked(question func(*member) bool, m *member) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return question(m)
+}
+
+// behind tells whether another has worked and m has not, and it is of use to count for how long.
+func (p *pool) behind(m *member) bool {
+	return (m.idle || p.outdone(m)) && m.late < time.Duration(p.cfg.Timeout)+leastHang
+}
+
+// noteCached notes that m has read from its cache.
+func (p *pool) noteCached(m *member) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.behind(m) { // it may have read from etcd meanwhile
+		m.late += cachePause
+	}
+}
+
+// noteWork notes that m has read from etcd, as it was asked to then, and learns from how late that is.
+// One that is later than Timeout has stood still.
+func (p *pool) noteWork(m *member, asked time.Time) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if m.late < time.Duration(p.cfg.Timeout) {
+		p.lag.note(m.late, time.Now())
+	}
+	m.did, m.idle, m.late = asked, false, 0
+	if !asked.Before(m.awaited) {
+		m.awaited = time.Time{}
+	}
 }
 
 // bound tells whether m should answer its clients soon: not while it stops, nor when all that had waited
@@ -111,17 +222,13 @@ func (p *pool) stuck(now time.Time) []event {
 	defer p.mu.Unlock()
 	var events []event
 	for _, m := range p.members {
-		if m.awaited.at.IsZero() || !m.bound(now) || !p.outdone(m) || m.awaited.crowded(p.moment(now), busy) {
+		if !m.bound(now) || !p.outdone(m) || m.late < leastHang+p.lag.worst(now) {
 			continue
 		}
-		if m.due.IsZero() {
-			m.due = now.Add(leastHang + p.lag.worst(now))
+		if !m.idle {
+			m.stumble(now)
 		}
-		if now.Before(m.due) {
-			continue
-		}
-		m.awaited, m.idle = moment{}, true
-		m.stumble(now)
+		m.awaited, m.idle = time.Time{}, true
 		if cut := m.drop(); len(cut) > 0 {
 			events = append(events, event{m.Backend, m.state, m.state, "its clients wait, and others work", cut})
 		}
@@ -129,30 +236,12 @@ func (p *pool) stuck(now time.Time) []event {
 	return events
 }
 
-// outdone tells whether another has worked since m's clients wait. One that has just recovered does not count: the
+// outdone tells whether another has worked since m is awaited. One that has just recovered does not count: the
 // first of several would get everything.
 func (p *pool) outdone(m *member) bool {
-	return slices.ContainsFunc(p.members, func(other *member) bool {
-		return other != m && other.state == Healthy && other.since.Before(m.awaited.at) && other.did.After(m.awaited.at)
+	return !m.awaited.IsZero() && slices.ContainsFunc(p.members, func(other *member) bool {
+		return other != m && other.state == Healthy && other.since.Before(m.awaited) && !other.did.Before(m.awaited)
 	})
-}
-
-// approve notes that m is ready, and what it has done. What is learnt is how much later than the first of them one is:
-// where etcd elects a leader all take long. One that is later than Timeout has stood still, or was away.
-func (p *pool) approve(m *member, r result, now time.Time) {
-	m.alive, m.works = r.begun, r.works
-	if r.did.IsZero() {
-		return
-	}
-	if p.first.Before(p.pressed) {
-		p.first = now
-	} else if lag := min(now.Sub(p.first), now.Sub(r.begun)); lag < time.Duration(p.cfg.Timeout) {
-		p.lag.note(lag, now)
-	}
-	m.did, m.idle = r.did, false
-	if m.did.After(m.awaited.at) {
-		m.awaited = moment{}
-	}
 }
 
 // moment is a time, and for how long processes of this machine had waited for processors by then.
@@ -164,10 +253,10 @@ type moment struct {
 // moment is that of now. It costs a look at a file, which is too much for each listenInterval.
 func (p *pool) moment(now time.Time) moment { return moment{now, p.waiting()} }
 
-// crowded tells whether processes had to wait for a processor for more than that share of the time from m until now.
-func (m moment) crowded(now moment, share float64) bool {
+// crowded tells whether all processors were taken from m until now.
+func (m moment) crowded(now moment) bool {
 	waited := now.waited - m.waited
-	return !m.at.IsZero() && float64(waited) > share*float64(now.at.Sub(m.at))
+	return !m.at.IsZero() && float64(waited) > taken*float64(now.at.Sub(m.at))
 }
 
 func (m *member) owes(now time.Time) bool {

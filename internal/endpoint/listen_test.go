@@ -1,9 +1,13 @@
 package endpoint
 
 import (
+	"context"
+	"log/slog"
 	"testing"
+	"testing/synctest"
 	"time"
 
+	"kuorum/internal/cluster"
 	"kuorum/internal/host"
 )
 
@@ -56,5 +60,200 @@ func TestUnanswered(t *testing.T) {
 				t.Errorf("got %v, want %v", got, tt.want)
 			}
 		})
+	}
+}
+
+// conduct is how a backend is so long after a client has asked something.
+type conduct func(time.Duration) verdict
+
+// No verdicts of a check: the backend answers pings, and has not said yet whether it is ready.
+const (
+	hanging = verdict(-1) // it reads from its cache, and not from etcd
+	starved = verdict(-2) // it gets no processor for either
+)
+
+func until(d time.Duration, before, then verdict) conduct {
+	return func(now time.Duration) verdict {
+		if now < d {
+			return before
+		}
+		return then
+	}
+}
+
+func always(v verdict) conduct { return until(0, v, v) }
+
+// hang is what happens to a client of the first of two backends.
+type hang struct {
+	first, second conduct
+	young         bool // the first has just become healthy
+	leaving       bool // it is about to stop
+	answers       bool // the client has its answer
+	crowded       bool // all processors of the balancer's machine are taken
+}
+
+// TestHangingServerIsLeft: a server whose etcd hangs, for a disk that does, answers pings. Its clients are sent to
+// another as soon as that has shown that it works, and not while it is no better.
+func TestHangingServerIsLeft(t *testing.T) {
+	const ms = time.Millisecond
+	tests := map[string]struct {
+		hang
+		want time.Duration // zero: the client stays
+	}{
+		"it says nothing":                   {hang{first: always(hanging), second: always(ready)}, hangingFor + leastHang},
+		"it says that it is ill":            {hang{first: always(ill), second: always(ready)}, leastHang},
+		"and nobody waits":                  {hang{first: always(ill), second: always(ready), answers: true}, leastHang},
+		"after an election":                 {hang{first: always(hanging), second: until(400*ms, hanging, ready)}, 400*ms + leastHang},
+		"the balancer's machine is busy":    {hang{first: always(hanging), second: always(ready), crowded: true}, hangingFor + leastHang},
+		"it has no processor at first":      {hang{first: until(500*ms, starved, hanging), second: always(ready)}, 500*ms + leastHang - cachePause},
+		"it has no processor":               {hang: hang{first: always(starved), second: always(ready)}},
+		"it works, and takes long":          {hang: hang{first: always(ready), second: always(ready)}},
+		"it works, a bit later":             {hang: hang{first: until(300*ms, hanging, ready), second: always(ready)}},
+		"it stops":                          {hang: hang{first: always(unready), second: always(ready)}},
+		"it is about to stop":               {hang: hang{first: always(hanging), second: always(ready), leaving: true}},
+		"it has just started":               {hang: hang{first: always(hanging), second: always(ready), young: true}},
+		"the other hangs as well":           {hang: hang{first: always(hanging), second: always(hanging)}},
+		"the other is ill as well":          {hang: hang{first: always(hanging), second: always(ill)}},
+		"all hang, one recovers first":      {hang: hang{first: until(700*ms, hanging, ready), second: until(600*ms, hanging, ready)}},
+		"one of them says so, both recover": {hang: hang{first: until(650*ms, ill, ready), second: until(600*ms, hanging, ready)}},
+		"all are ill, one recovers":         {hang: hang{first: always(ill), second: until(500*ms, ill, ready)}},
+		"nobody waits":                      {hang: hang{first: always(hanging), second: always(ready), answers: true}},
+	}
+	for name, tt := range tests {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				p := twoThatWork(t.Context())
+				if cut := tt.play(t, p, time.Second); cut < tt.want || cut > tt.want+3*listenInterval || tt.want == 0 && cut > 0 {
+					t.Errorf("cut after %v, want %v", cut, tt.want)
+				}
+			})
+		})
+	}
+}
+
+// A disk that has been slow may be so again. One that stood still, or a server without a processor, makes nobody wait longer the next time.
+func TestWhatIsLearntFromAHang(t *testing.T) {
+	const ms = time.Millisecond
+	for name, tt := range map[string]struct {
+		before conduct
+		more   time.Duration
+	}{
+		"a slow disk":           {until(600*ms, hanging, ready), 400 * ms},
+		"one that stood still":  {until(1900*ms, hanging, ready), 0},
+		"no processor for long": {until(900*ms, starved, ready), 0},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				p := twoThatWork(t.Context())
+				hang{first: tt.before, second: always(ready)}.play(t, p, 3*time.Second)
+				p.members[0].unsteady = time.Time{}
+				want := hangingFor + leastHang + tt.more
+				if cut := (hang{first: always(hanging), second: always(ready)}).play(t, p, 2*time.Second); cut < want || cut > want+4*listenInterval {
+					t.Errorf("cut after %v, want %v", cut, want)
+				}
+			})
+		})
+	}
+}
+
+// Who was sent away must not come back to it, for all that it has the fewest connections now, and the other has stumbled.
+func TestHangingServerGetsNoClients(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := twoThatWork(t.Context())
+		hang{first: always(hanging), second: always(ready)}.play(t, p, time.Second)
+		p.members[1].unsteady = time.Now().Add(unsteadyFor)
+		for range 2 {
+			if m, _ := p.acquire(nil); m != p.members[1] {
+				t.Errorf("a client is led to %s", m.Name)
+			}
+		}
+	})
+}
+
+func twoThatWork(ctx context.Context) *pool {
+	p := fakePool(2, accept)
+	for _, m := range p.members {
+		p.record(ctx, m, judged(ready))
+	}
+	return p
+}
+
+// play goes on for that long, and tells after what time the client lost its connection; zero if it did not.
+func (h hang) play(t *testing.T, p *pool, length time.Duration) (cut time.Duration) {
+	t.Helper()
+	ctx, start := t.Context(), time.Now()
+	if h.crowded {
+		p.waiting = func() time.Duration { return time.Since(start) }
+	}
+	m, standing := p.acquire(p.members[1:])
+	l, err := p.attempt(ctx, standing, m)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer closeAll(l)
+	if !h.young {
+		wait(ctx, busyFor)
+	}
+	if h.leaving {
+		m.leaving = time.Now().Add(leavingFor)
+	}
+	l.talk.backend().says()
+	wait(ctx, time.Millisecond)
+	begun := time.Now()
+	l.talk.client().says()
+	if h.answers {
+		wait(ctx, time.Millisecond)
+		l.talk.backend().says()
+	}
+	for time.Since(begun) < length {
+		wait(ctx, listenInterval)
+		now := time.Now()
+		if p.tell(ctx, p.stuck(now)); cut == 0 && p.connections()[0] == 0 {
+			cut = time.Since(begun)
+		}
+		p.owing(now)
+		wait(ctx, time.Millisecond)
+		for i, does := range []conduct{h.first, h.second} {
+			p.answer(ctx, p.members[i], does(time.Since(begun)))
+		}
+	}
+	return cut
+}
+
+// answer does what a check and a trial do.
+func (p *pool) answer(ctx context.Context, m *member, v verdict) {
+	if v != hanging && v != starved {
+		p.record(ctx, m, judged(v))
+	}
+	switch {
+	case !p.locked(p.owesWork, m):
+	case v == ready:
+		p.noteWork(m, time.Now())
+	case v != starved:
+		p.noteCached(m)
+	}
+}
+
+func TestTrialTellsEtcdFromProcessors(t *testing.T) {
+	a := newAuthority(t)
+	s := newAPIServer(t, a, "s1")
+	cfg := testConfig(a, s).withDefaults()
+	cfg.Timeout = cluster.Duration(4 * cachePause)
+	p := newPool(cfg, 0, slog.New(slog.DiscardHandler))
+	m, probe := p.members[0], newProbe(cfg, s.address, nil, nil)
+	defer probe.close()
+	eventually(t, "it works", func() bool { return p.try(t.Context(), m, probe) })
+	m.idle = true // so it is behind
+	s.starved.Store(true)
+	if p.try(t.Context(), m, probe) || m.late != 0 {
+		t.Errorf("one that answers nothing works, or is late by %v", m.late)
+	}
+	s.starved.Store(false)
+	s.mute.Store(true)
+	eventually(t, "it is late", func() bool { return !p.try(t.Context(), m, probe) && m.late > 0 })
+	s.mute.Store(false)
+	eventually(t, "it works again", func() bool { return p.try(t.Context(), m, probe) })
+	if m.idle || m.late != 0 {
+		t.Errorf("one that works is idle (%t), or late by %v", m.idle, m.late)
 	}
 }

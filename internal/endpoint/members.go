@@ -15,6 +15,7 @@ func newMember(b Backend) *member {
 	return &member{
 		Backend:  b,
 		kick:     make(chan struct{}, 1),
+		press:    make(chan struct{}, 1),
 		removed:  make(chan struct{}),
 		standing: standing, end: end,
 		health: health{state: Unknown, since: time.Now()},
@@ -47,10 +48,7 @@ func (p *pool) replace(backends []Backend, local string) {
 	}
 	p.change()
 	p.mu.Unlock()
-	select {
-	case p.changed <- struct{}{}:
-	default: // run has yet to look at an earlier change, and will see this one.
-	}
+	signal(p.changed)
 	if len(added)+len(removed) > 0 || local != localBefore {
 		p.log.Info("backends replaced", "added", added, "removed", removed, "local", local)
 	}
@@ -89,6 +87,7 @@ func (p *pool) attend(ctx context.Context, m *member) {
 	ctx, cancel := context.WithCancel(ctx)
 	var checks sync.WaitGroup
 	checks.Go(func() { p.keepChecking(ctx, m) })
+	checks.Go(func() { p.keepTrying(ctx, m) })
 	select {
 	case <-ctx.Done():
 	case <-m.removed:
@@ -122,7 +121,7 @@ func (p *pool) expel(m *member) {
 // keepChecking returns when ctx is done.
 func (p *pool) keepChecking(ctx context.Context, m *member) {
 	probe := newProbe(p.cfg, m.Address, &p.pace, func() bool { return p.dispensable(m) })
-	probe.away, probe.pressed = &m.away, func() bool { return p.pressing(m) }
+	probe.away = &m.away
 	defer probe.close()
 	watch(ctx, time.Duration(p.cfg.Interval), m.kick, func(ctx context.Context) {
 		if p.doubted(m) {
@@ -134,17 +133,10 @@ func (p *pool) keepChecking(ctx context.Context, m *member) {
 			return
 		}
 		p.record(ctx, m, r)
-		if p.hopeful(m) || r.verdict == ready && p.pressing(m) {
+		if p.hopeful(m) {
 			m.kickAfter(hopefulInterval)
 		}
 	})
-}
-
-// pressing tells whether m is to do some work again.
-func (p *pool) pressing(m *member) bool {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return m.did.Before(p.pressed)
 }
 
 // A backend that is not healthy since a short time may be starting: somebody

@@ -38,9 +38,9 @@ const (
 type Candidate struct {
 	Name  string
 	State State
-	// Suspect is set from a failed connect until the next check, while it comes and goes, and while it does no work.
+	// Suspect is set from a failed connect until the next check, and while it comes and goes.
 	Suspect bool
-	// Leaving is set while it is about to stop.
+	// Leaving is set while it is about to stop, and while it does no work.
 	Leaving     bool
 	Connections int
 }
@@ -174,8 +174,8 @@ func (p *pool) acquire(tried []*member) (m *member, standing context.Context) {
 	defer p.mu.Unlock()
 	candidates, now := make([]Candidate, len(p.members)), time.Now()
 	for i, m := range p.members {
-		suspect := m.suspect || m.idle || now.Before(m.unsteady)
-		candidates[i] = Candidate{Name: m.Name, State: m.state, Suspect: suspect, Leaving: now.Before(m.leaving), Connections: m.load}
+		suspect, leaving := m.suspect || now.Before(m.unsteady), m.idle || now.Before(m.leaving)
+		candidates[i] = Candidate{Name: m.Name, State: m.state, Suspect: suspect, Leaving: leaving, Connections: m.load}
 	}
 	if len(tried) == 0 {
 		p.turn++

@@ -53,7 +53,6 @@ type pool struct {
 	fresh   []*member // added, and nobody attends to them yet
 	turn    uint
 	pressed time.Time // since when all are to do some work again
-	first   time.Time // when one had
 	lit     bool      // some backend was healthy at the last verdict
 	version uint64
 	turned  chan struct{} // closed at the next version, see States
@@ -65,6 +64,8 @@ type member struct {
 	// kick asks for a check now instead of at the next interval.
 	kick  chan struct{}
 	again *time.Timer // see kickAfter
+	// press asks for a trial of whether it works.
+	press chan struct{}
 	// removed is closed when the backend is no longer one of the pool.
 	removed chan struct{}
 	away    atomic.Bool // see probe
@@ -85,9 +86,11 @@ type member struct {
 	// asker is a client that has asked something at asks, and not had a word since.
 	asker *link
 	asks  time.Time
-	// awaited is since when clients have waited for so long that it may not work; zero: they have not.
-	awaited moment
-	due     time.Time // by when it should do some, since another does; zero: none does
+	// awaited is since when clients, of any backend, have waited for so long that it may not work; zero: they have not.
+	awaited time.Time
+	// late is for how long it has done none while another has: a cachePause for each time that it has read from its cache
+	// meanwhile. So the time does not count in which it waits for a processor.
+	late time.Duration
 	// standing ends, and another begins, when the backend goes down or is removed:
 	// who is connecting to it then must look further.
 	standing context.Context
@@ -118,7 +121,6 @@ type result struct {
 	begun   time.Time
 	latency time.Duration
 	works   time.Time // when it said last that it is ready; zero unless it is
-	did     time.Time // when it was asked to do some work; zero unless it did
 }
 
 // newPool starts to take turns at number turn, which should differ between the
@@ -155,10 +157,13 @@ func (m *member) doubt() {
 }
 
 // ask wants m checked now.
-func (m *member) ask() {
+func (m *member) ask() { signal(m.kick) }
+
+// signal never blocks: c has room for one, and who has yet to look at an earlier one needs no other.
+func signal(c chan<- struct{}) {
 	select {
-	case m.kick <- struct{}{}:
-	default: // A check is asked for already.
+	case c <- struct{}{}:
+	default:
 	}
 }
 
@@ -212,15 +217,16 @@ func (p *pool) apply(m *member, r result, now time.Time) []event {
 	before := m.state
 	m.health = m.next(r.verdict, p.cfg.Fall, p.cfg.Rise, now)
 	judged := p.moment(now)
-	if m.judged.crowded(judged, taken) && now.Sub(m.since) < strainedFor {
+	if m.judged.crowded(judged) && now.Sub(m.since) < strainedFor {
 		// Every server says then at times that its etcd does not answer, and clients would be sent
 		// from one to the next. It counts from when there are processors again.
 		m.ill = time.Time{}
 	}
 	m.judged, m.suspect, m.latency, m.problem = judged, false, r.latency, ""
 	if r.verdict == ready {
-		p.approve(m, r, now)
+		m.alive, m.works = r.begun, r.works
 	}
+	p.pressAfter(m, before, r.verdict, now)
 	if r.err != nil {
 		m.problem = r.err.Error()
 	}

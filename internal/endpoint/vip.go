@@ -205,10 +205,7 @@ func resigned(c vrrp.Change) netip.Addr {
 
 // turn has react look.
 func (k *keeper) turn() {
-	select {
-	case k.turned <- struct{}{}:
-	default:
-	}
+	signal(k.turned)
 }
 
 // remember writes down when the address has come and gone: the router cannot wait for
