@@ -3,8 +3,10 @@
 package netpolicy
 
 import (
+	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"math/rand/v2"
 	"net"
 	"net/netip"
@@ -17,6 +19,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"kuorum/internal/nftset"
 	"kuorum/internal/testnet"
 )
 
@@ -44,24 +47,73 @@ func listed(t *testing.T, n testnet.Namespace) []string {
 	return append([]string{header}, slices.Sorted(strings.SplitSeq(body, "\n\n"))...)
 }
 
-// TestRealChange loads many worlds, one after the other. nft takes each step, and the kernel has the same as where
-// the last one was loaded as a whole.
-func TestRealChange(t *testing.T) {
-	d := dice{rand.New(rand.NewPCG(2, 2)), IPv4Only}
-	changed, replaced := testnet.New(t).Namespace, testnet.New(t).Namespace
-	var before Rules
-	c := d.cluster()
-	for range 150 {
-		c = d.next(c)
-		r := Compile(c.world(t), IPv4Only, Rules{})
-		change := r.Change(before)
-		load(t, changed, change)
-		load(t, replaced, r.Script())
-		if diff := cmp.Diff(listed(t, replaced), listed(t, changed)); diff != "" {
-			t.Fatalf("the table (-by Script +by Change):\n%s\nafter\n%s", diff, change)
-		}
-		before = r
+// step brings the kernel from some rules to others as an agent does, and tells whether it has sent elements by netlink.
+func step(t testing.TB, n testnet.Namespace, before, r Rules) (byNetlink bool) {
+	t.Helper()
+	changes, only := r.Elements(before)
+	if !only {
+		load(t, n, r.Change(before))
+	} else if err := nftset.Apply(n.Descriptor(), r.family.Table(), changes); err != nil {
+		t.Fatalf("%v\nin\n%.2000s", err, r.Change(before))
 	}
+	return len(changes) > 0
+}
+
+// TestRealChange loads many worlds, one after the other. The kernel takes each step, and has the same as where
+// nft loaded the last one as a whole.
+func TestRealChange(t *testing.T) {
+	for _, f := range []Family{IPv4Only, IPv6} {
+		d := dice{rand.New(rand.NewPCG(2, 2)), f}
+		changed, replaced := testnet.New(t).Namespace, testnet.New(t).Namespace
+		var before Rules
+		c, byNetlink := d.cluster(), 0
+		for range 150 {
+			c = d.next(c)
+			r := Compile(c.world(t), f, Rules{})
+			if step(t, changed, before, r) {
+				byNetlink++
+			}
+			load(t, replaced, r.Script())
+			if diff := cmp.Diff(listed(t, replaced), listed(t, changed)); diff != "" {
+				t.Fatalf("the table (-by Script +by steps):\n%s\nafter\n%s", diff, r.Change(before))
+			}
+			before = r
+		}
+		if byNetlink < 5 {
+			t.Errorf("%s: only %d steps were of elements alone", f.Table(), byNetlink)
+		}
+	}
+}
+
+// TestRealManyElements: 1,500 pods come at once, and go. That is more than fits a message, and more messages than a socket
+// has room for by itself. A step that does not fit what the kernel has changes nothing.
+func TestRealManyElements(t *testing.T) {
+	w := large(2500)
+	w.Policies = w.Policies[:100]
+	many := Compile(w, IPv4Only, Rules{})
+	w.Pods = w.Pods[:1000]
+	few := Compile(w, IPv4Only, Rules{})
+	changed, replaced := testnet.New(t).Namespace, testnet.New(t).Namespace
+	same := func(r Rules) {
+		t.Helper()
+		load(t, replaced, r.Script())
+		if !slices.Equal(listed(t, replaced), listed(t, changed)) {
+			t.Fatal("the table is not as nft makes it")
+		}
+	}
+	load(t, changed, few.Script())
+	for _, r := range [][2]Rules{{few, many}, {many, few}} {
+		if !step(t, changed, r[0], r[1]) {
+			t.Fatal("it is not elements alone")
+		}
+		same(r[1])
+	}
+	changes, _ := many.Elements(few)
+	changes = append(changes, nftset.Change{Set: "itself", Gone: []string{"192.0.2.1 . 192.0.2.1"}})
+	if err := nftset.Apply(changed.Descriptor(), IPv4Only.Table(), changes); !errors.Is(err, fs.ErrNotExist) {
+		t.Errorf("an element that is not there goes with %v", err)
+	}
+	same(few)
 }
 
 // serve answers what it hears at ports such as tcp:80.

@@ -26,7 +26,7 @@ func BenchmarkRealOneMore(b *testing.B) {
 	b.ResetTimer()
 	for b.Loop() {
 		next := Compile(more, IPv4Only, has)
-		load(b, n, next.Change(has))
+		step(b, n, has, next)
 		has, few, more = next, more, few
 	}
 }

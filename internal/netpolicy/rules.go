@@ -2,10 +2,13 @@ package netpolicy
 
 import (
 	"fmt"
+	"maps"
 	"net/netip"
 	"slices"
 	"strconv"
 	"strings"
+
+	"kuorum/internal/nftset"
 )
 
 // Family says of which addresses rules are. Those of each are in a table of their own.
@@ -165,6 +168,23 @@ func (r Rules) Change(before Rules) string {
 	return s.String()
 }
 
+// Elements is Change without nft, where only tells that r has the chains and sets of before, and other elements at most.
+// So it is for a pod that comes or goes, unless it is the only one of this machine with its policies.
+func (r Rules) Elements(before Rules) (changes []nftset.Change, only bool) {
+	if !maps.EqualFunc(r.chains, before.chains, sameLines) || !maps.EqualFunc(r.sets, before.sets, func(_, _ set) bool { return true }) {
+		return nil, false
+	}
+	return r.elements(before), true
+}
+
+func (r Rules) elements(before Rules) (changes []nftset.Change) {
+	for _, name := range altered(r.sets, before.sets, sameElements) {
+		gone, come := differ(before.sets[name].elements, r.sets[name].elements)
+		changes = append(changes, nftset.Change{Set: name, Gone: gone, Come: come})
+	}
+	return changes
+}
+
 // script is commands of nft, a line each.
 type script struct {
 	strings.Builder
@@ -206,14 +226,13 @@ func (s *script) fill(r, before Rules, changed, gone []string) {
 			s.add("add rule", name, l.text(r.family.ip()))
 		}
 	}
-	for _, name := range altered(r.sets, before.sets, sameElements) {
-		left, come := differ(before.sets[name].elements, r.sets[name].elements)
+	for _, c := range r.elements(before) {
 		// First: a map's element may go to lead elsewhere.
-		if len(left) > 0 {
-			s.add("delete element", name, "{ "+strings.Join(left, ", ")+" }")
+		if len(c.Gone) > 0 {
+			s.add("delete element", c.Set, "{ "+strings.Join(c.Gone, ", ")+" }")
 		}
-		if len(come) > 0 {
-			s.add("add element", name, "{ "+strings.Join(come, ", ")+" }")
+		if len(c.Come) > 0 {
+			s.add("add element", c.Set, "{ "+strings.Join(c.Come, ", ")+" }")
 		}
 	}
 }

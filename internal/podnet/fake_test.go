@@ -20,6 +20,7 @@ import (
 
 	"kuorum/internal/kubeapi"
 	"kuorum/internal/netpolicy"
+	"kuorum/internal/nftset"
 )
 
 func addr(s string) netip.Addr { return netip.MustParseAddr(s) }
@@ -168,10 +169,18 @@ func compile(w netpolicy.World, _ lines) lines {
 func (l lines) Script() string { return "all=" + string(l) }
 
 func (l lines) Change(before lines) string {
-	if l == before {
-		return ""
-	}
 	return string(before) + "=" + string(l)
+}
+
+// Elements are never all that differs, where anything does.
+func (l lines) Elements(before lines) ([]nftset.Change, bool) { return nil, l == before }
+
+// noElements is netlink for rules that have none.
+func noElements(_ int, _ string, changes []nftset.Change) error {
+	if len(changes) > 0 {
+		return errors.New("no such set")
+	}
+	return nil
 }
 
 // emptied is what a machine has after nft flush table.
@@ -244,6 +253,6 @@ func newTestKeeper(t *testing.T, c *cluster, m *machine) (k *Keeper, log *string
 		Node: "here", DNS: addr("169.254.20.10"), Gate: Gate(filepath.Join(t.TempDir(), "pods")),
 		API: c, Log: slog.New(slog.NewTextHandler(log, nil)),
 	})
-	k.kernel = &table[lines]{name: netpolicy.IPv4Only.Table(), always: netpolicy.Always, compile: compile, nft: m.nft}
+	k.kernel = &table[lines]{name: netpolicy.IPv4Only.Table(), always: netpolicy.Always, compile: compile, nft: m.nft, netlink: noElements}
 	return k, log
 }

@@ -65,7 +65,7 @@ func TestRefusedPolicyLetsNothingThrough(t *testing.T) {
 		compile := func(w netpolicy.World, before netpolicy.Rules) netpolicy.Rules {
 			return netpolicy.Compile(w, netpolicy.IPv4Only, before)
 		}
-		k.kernel = &table[netpolicy.Rules]{name: netpolicy.IPv4Only.Table(), compile: compile, nft: m.nft}
+		k.kernel = &table[netpolicy.Rules]{name: netpolicy.IPv4Only.Table(), compile: compile, nft: m.nft, netlink: noElements}
 		keep(t, k)
 		soon()
 		rules := func(name, want string) {

@@ -8,6 +8,7 @@ import (
 
 	"kuorum/internal/host"
 	"kuorum/internal/netpolicy"
+	"kuorum/internal/nftset"
 )
 
 // nftPatience is for the largest clusters on the slowest machines: most loads take milliseconds.
@@ -17,6 +18,7 @@ const nftPatience = time.Minute
 type rules[R any] interface {
 	Script() string
 	Change(before R) string
+	Elements(before R) (changes []nftset.Change, only bool)
 }
 
 // families are the tables of all that a machine's pods have.
@@ -53,7 +55,7 @@ func rulesOf(f netpolicy.Family) kernel {
 	compile := func(w netpolicy.World, before netpolicy.Rules) netpolicy.Rules {
 		return netpolicy.Compile(w, f, before)
 	}
-	return &table[netpolicy.Rules]{name: f.Table(), always: netpolicy.Always, compile: compile, nft: nft}
+	return &table[netpolicy.Rules]{name: f.Table(), always: netpolicy.Always, compile: compile, nft: nft, netlink: nftset.Apply}
 }
 
 // table is one of ours in the kernel.
@@ -62,6 +64,7 @@ type table[R rules[R]] struct {
 	always  string // a rule that is in it, likewise
 	compile func(w netpolicy.World, before R) R
 	nft     func(ctx context.Context, script string, args ...string) (out string, err error)
+	netlink func(network int, table string, changes []nftset.Change) error
 	has     R    // what was loaded last
 	sure    bool // that the kernel has it
 	any     bool // policies in has
@@ -71,7 +74,7 @@ type table[R rules[R]] struct {
 func (t *table[R]) put(ctx context.Context, w netpolicy.World) error {
 	next := t.compile(w, t.has)
 	t.any = len(w.Policies) > 0
-	if t.sure && t.load(ctx, next.Change(t.has)) == nil {
+	if t.sure && t.change(ctx, next) == nil {
 		t.has = next
 		return nil
 	}
@@ -83,15 +86,20 @@ func (t *table[R]) put(ctx context.Context, w netpolicy.World) error {
 	return nil
 }
 
+// change spares a pod that waits at the gate the start of nft, where it can.
+func (t *table[R]) change(ctx context.Context, next R) error {
+	if changes, only := next.Elements(t.has); only {
+		return t.netlink(0, t.name, changes)
+	}
+	return t.load(ctx, next.Change(t.has))
+}
+
 func (t *table[R]) try(ctx context.Context, w netpolicy.World) error {
 	_, err := t.nft(ctx, t.compile(w, t.has).Script(), "-c", "-f", "-")
 	return err
 }
 
 func (t *table[R]) load(ctx context.Context, script string) error {
-	if script == "" {
-		return nil
-	}
 	_, err := t.nft(ctx, script, "-f", "-")
 	return err
 }

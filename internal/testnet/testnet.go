@@ -49,6 +49,17 @@ func (n Namespace) Command(ctx context.Context, argv ...string) *exec.Cmd {
 	return exec.CommandContext(ctx, "nsenter", append([]string{"-t", n.pid, "-n", "--"}, argv...)...)
 }
 
+// Descriptor is n for who opens a socket there. It is closed when the test ends.
+func (n Namespace) Descriptor() int {
+	n.t.Helper()
+	f, err := os.Open("/proc/" + n.pid + "/ns/net")
+	if err != nil {
+		n.t.Fatal(err)
+	}
+	n.t.Cleanup(func() { _ = f.Close() })
+	return int(f.Fd())
+}
+
 // Run waits until a command in n has ended, and returns what it printed. If it
 // fails, so does the test.
 func (n Namespace) Run(argv ...string) string {
