@@ -196,7 +196,7 @@ func TestCutsConnectionsToBackendThatHangs(t *testing.T) {
 			servers[1].mute.Store(true)
 			clients[asker].send("/slow")
 			clients["s2"].awaitClose()
-			b.loggedOnce("closed the connections of a backend", "backend=s2", "closed_connections=1")
+			b.loggedOnce("closed the connections of a backend", "backend=s2", "others work", "closed_connections=1") // and not after illFor
 		})
 	}
 }
