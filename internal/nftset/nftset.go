@@ -1,5 +1,5 @@
 // Package nftset changes the elements of sets and maps of nftables by netlink. The program nft reads all
-// chains and sets of a table before it changes one element: in a large table that takes ten times as long (ADR 0036).
+// chains and sets of a table before it changes one element: among 1,000 policies that takes 40 ms (ADR 0036).
 package nftset
 
 import (
