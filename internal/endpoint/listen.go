@@ -96,13 +96,13 @@ func (p *pool) pressAfter(m *member, before State, v verdict, now time.Time) {
 
 // owesWork tells whether m is to do some work, and is there to be asked.
 func (p *pool) owesWork(m *member) bool {
-	return m.did.Before(p.pressed) && (m.state == Healthy || m.state == Draining && !m.ill.IsZero())
+	return m.did.Before(p.pressed) && (m.state == Healthy || m.ailing)
 }
 
 // keepTrying has m do some work when it is pressed to, on a connection of its own: a check that waits for /readyz
 // does not delay that, nor does that delay the pings. It returns when ctx is done.
 func (p *pool) keepTrying(ctx context.Context, m *member) {
-	probe := newProbe(p.cfg, m.Address, nil, nil)
+	probe := newProbe(p.cfg, m.Address, nil, nil) // it never pings
 	defer probe.close()
 	for {
 		select {
@@ -187,7 +187,7 @@ func (m *member) bound(now time.Time) bool {
 	if now.Before(m.leaving) {
 		return false
 	}
-	return m.state == Healthy && now.Sub(m.since) >= busyFor || m.state == Draining && !m.ill.IsZero()
+	return m.state == Healthy && now.Sub(m.since) >= busyFor || m.ailing
 }
 
 // hangs tells whether a client has asked something and not had a word for hangingFor.

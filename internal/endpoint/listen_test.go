@@ -105,6 +105,7 @@ func TestHangingServerIsLeft(t *testing.T) {
 		"and nobody waits":                  {hang{first: always(ill), second: always(ready), answers: true}, leastHang},
 		"after an election":                 {hang{first: always(hanging), second: until(400*ms, hanging, ready)}, 400*ms + leastHang},
 		"the balancer's machine is busy":    {hang{first: always(hanging), second: always(ready), crowded: true}, hangingFor + leastHang},
+		"and it says that it is ill":        {hang{first: always(ill), second: always(ready), crowded: true}, leastHang},
 		"it has no processor at first":      {hang{first: until(500*ms, starved, hanging), second: always(ready)}, 500*ms + leastHang - cachePause},
 		"it has no processor":               {hang: hang{first: always(starved), second: always(ready)}},
 		"it works, and takes long":          {hang: hang{first: always(ready), second: always(ready)}},

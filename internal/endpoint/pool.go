@@ -73,6 +73,7 @@ type member struct {
 	health
 	suspect bool      // a connect failed since the last check
 	idle    bool      // clients have waited in vain, and it has done no work since
+	ailing  bool      // it says that it does not work; ill may not count yet
 	leaving time.Time // until then it is about to stop
 	fell    time.Time // when it went down last, from being well
 	// unsteady is until when others are tried first, since its link comes and goes.
@@ -216,6 +217,7 @@ func (p *pool) tell(ctx context.Context, events []event) {
 func (p *pool) apply(m *member, r result, now time.Time) []event {
 	before := m.state
 	m.health = m.next(r.verdict, p.cfg.Fall, p.cfg.Rise, now)
+	m.ailing = m.state == Draining && !m.ill.IsZero()
 	judged := p.moment(now)
 	if m.judged.crowded(judged) && now.Sub(m.since) < strainedFor {
 		// Every server says then at times that its etcd does not answer, and clients would be sent
