@@ -85,8 +85,8 @@ func TestRealChange(t *testing.T) {
 	}
 }
 
-// TestRealManyElements: 1,500 pods come at once, and go. That is more than fits a message, and more messages than a socket
-// has room for by itself. A step that does not fit what the kernel has changes nothing.
+// TestRealManyElements: 1,500 pods come at once, and go. That is more than a socket sends
+// by itself. A step that does not fit what the kernel has changes nothing.
 func TestRealManyElements(t *testing.T) {
 	w := large(2500)
 	w.Policies = w.Policies[:100]
@@ -114,6 +114,28 @@ func TestRealManyElements(t *testing.T) {
 		t.Errorf("an element that is not there goes with %v", err)
 	}
 	same(few)
+}
+
+// TestRealLargeTransaction has more elements for one set than an attribute of netlink holds, and more messages than a socket has
+// room for the answers to.
+func TestRealLargeTransaction(t *testing.T) {
+	n, script := testnet.New(t).Namespace, "add table ip t\n"
+	changes := make([]nftset.Change, 1000)
+	for i := range changes {
+		changes[i] = nftset.Change{Set: fmt.Sprint("s", i), Come: []string{"192.0.2.1"}}
+		script += "add set ip t " + changes[i].Set + " { type ipv4_addr; }\n"
+	}
+	for i := range 10_000 {
+		changes[0].Come = append(changes[0].Come, fmt.Sprintf("10.0.%d.%d", i>>8, i&255))
+	}
+	load(t, n, script)
+	if err := nftset.Apply(n.Descriptor(), "ip t", changes); err != nil {
+		t.Fatal(err)
+	}
+	table := n.Run("nft", "list", "table", "ip", "t")
+	if one, each := strings.Count(table, " 10.0."), strings.Count(table, "192.0.2.1"); one != 10_000 || each != len(changes) {
+		t.Errorf("the first set has %d elements, and %d sets have theirs", one, each)
+	}
 }
 
 // serve answers what it hears at ports such as tcp:80.
