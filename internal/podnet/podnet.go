@@ -1,5 +1,5 @@
 // Package podnet keeps the NetworkPolicies of a machine in its kernel: it hears of pods, namespaces
-// and policies from the API, and loads what netpolicy makes of them with nft. What is loaded
+// and policies from the API, and loads what netpolicy makes of them, with nft or by netlink. What is loaded
 // goes on without this process, and without the API.
 //
 // No process of a pod runs before the pod's policies are loaded: the last CNI plugin of the machine
