@@ -325,23 +325,6 @@ func TestSettled(t *testing.T) {
 	})
 }
 
-// TestSettledForgets: a new leader may forget a change, and nobody answers then.
-func TestSettledForgets(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		tries, start := 0, time.Now()
-		err := (&etcdWork{}).settled(t.Context(), func(ctx context.Context) error {
-			if tries++; tries > 1 {
-				return nil
-			}
-			<-ctx.Done()
-			return ctx.Err()
-		})
-		if took := time.Since(start); err != nil || tries != 2 || took > 10*time.Second {
-			t.Errorf("%d tries in %v: %v", tries, took, err)
-		}
-	})
-}
-
 func TestPrintEtcd(t *testing.T) {
 	a, out, _ := testApp(t, nil)
 	e := threeMembers()

@@ -22,8 +22,6 @@ const (
 	// settleWait is how long etcd may say that its voters have not been
 	// connected for long enough; it wants five seconds.
 	settleWait = 7 * time.Second
-	// changeTry is how long one change of the member list may take.
-	changeTry = 5 * time.Second
 )
 
 func (a *app) etcdRemove() *cobra.Command {
@@ -71,15 +69,7 @@ func (w *etcdWork) remove(ctx context.Context, word string, force bool) error { 
 		}})
 	}
 	steps = append(steps, step.Step{Name: "remove member " + memberText(m), Do: func(ctx context.Context) error {
-		tried := false
-		return w.settled(ctx, func(ctx context.Context) error {
-			err := w.client.Remove(ctx, m.ID)
-			if tried && errors.Is(err, etcd.ErrNoMember) {
-				return nil // the try before has done it
-			}
-			tried = true
-			return err
-		})
+		return w.settled(ctx, func(ctx context.Context) error { return w.client.Remove(ctx, m.ID) })
 	}})
 	if err := w.steps(ctx, steps, w.app.newProgress()); err != nil {
 		return err
@@ -132,19 +122,12 @@ func heirOf(e advise.Etcd, m advise.Member) (advise.Member, bool) {
 	return e.Members[i], true
 }
 
-// settled does what etcd refuses while voters have only just found each other, and what a new leader forgets until it
-// has caught up with what it took over: nobody would answer that.
+// settled does what etcd refuses while voters have only just found each other.
 func (w *etcdWork) settled(ctx context.Context, do func(context.Context) error) error {
 	began := time.Now()
 	return until(ctx, "etcd's voters do not settle", func() (string, error) {
-		once, cancel := context.WithTimeout(ctx, changeTry)
-		defer cancel()
-		err := do(once)
-		switch {
-		case err != nil && once.Err() != nil:
-			began = time.Now()
-			return err.Error(), nil
-		case errors.Is(err, etcd.ErrUnsettled) && time.Since(began) < settleWait:
+		err := do(ctx)
+		if errors.Is(err, etcd.ErrUnsettled) && time.Since(began) < settleWait {
 			return err.Error(), nil
 		}
 		return "", err
@@ -182,10 +165,7 @@ func (w *etcdWork) promote(ctx context.Context, word string) error {
 	report, told := w.app.newProgress(), ""
 	return w.steps(ctx, []step.Step{{Name: "promote learner " + memberText(m), Do: func(ctx context.Context) error {
 		return until(ctx, m.Label+" has not caught up in time", func() (string, error) {
-			once, cancel := context.WithTimeout(ctx, changeTry)
-			defer cancel()
-			err := w.client.Promote(once, m.ID)
-			if !errors.Is(err, etcd.ErrNotCaughtUp) && (err == nil || once.Err() == nil) {
+			if err := w.client.Promote(ctx, m.ID); !errors.Is(err, etcd.ErrNotCaughtUp) {
 				return "", err
 			}
 			now, err := w.review(ctx)

@@ -1,8 +1,12 @@
 package etcd
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
+	"slices"
+	"time"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -30,8 +34,8 @@ func (c *Client) Members(ctx context.Context) ([]cluster.EtcdMember, error) {
 // and with ErrUnsettled.
 func (c *Client) AddLearner(ctx context.Context, peerURL string) (cluster.EtcdMember, error) {
 	var added cluster.EtcdMember
-	err := c.transact(ctx, "add learner "+peerURL+" to etcd", func(a answer) error {
-		result, err := a.member.client.MemberAddAsLearner(ctx, []string{peerURL})
+	again, err := c.reconfigure(ctx, "add learner "+peerURL+" to etcd", func(ctx context.Context, to *clientv3.Client) error {
+		result, err := to.MemberAddAsLearner(ctx, []string{peerURL})
 		if err != nil {
 			return err
 		}
@@ -39,20 +43,30 @@ func (c *Client) AddLearner(ctx context.Context, peerURL string) (cluster.EtcdMe
 		added = cluster.EtcdMember{ID: hex(m.ID), Name: m.Name, Learner: m.IsLearner, PeerURLs: m.PeerURLs}
 		return nil
 	})
-	return added, err
+	if !again || !errors.Is(err, ErrURLTaken) {
+		return added, err
+	}
+	members, listErr := c.Members(ctx)
+	for _, m := range members {
+		if m.Learner && m.Name == "" && slices.Contains(m.PeerURLs, peerURL) { // it has never started: an earlier try has added it
+			return m, nil
+		}
+	}
+	return added, cmp.Or(listErr, err)
 }
 
 // Promote gives a learner its vote; one that is a voter already stays one. It
 // fails with ErrNotCaughtUp until the learner has nine tenths of the leader's
 // log, and with ErrNoMember.
 func (c *Client) Promote(ctx context.Context, id string) error {
-	return c.change(ctx, "promote etcd member", id, func(a answer, id uint64) error {
-		_, err := a.member.client.MemberPromote(ctx, id)
+	_, err := c.reconfigureOne(ctx, "promote etcd member", id, func(ctx context.Context, to *clientv3.Client, id uint64) error {
+		_, err := to.MemberPromote(ctx, id)
 		if err != nil && is(err, rpctypes.ErrGRPCMemberNotLearner) {
 			return nil
 		}
 		return err
 	})
+	return err
 }
 
 // Remove takes a member off the list for good: its data directory is of no use
@@ -60,19 +74,65 @@ func (c *Client) Promote(ctx context.Context, id string) error {
 // (cluster.GuardQuorum); etcd has a check of its own, ErrUnsettled. A member
 // that is gone already gives ErrNoMember.
 func (c *Client) Remove(ctx context.Context, id string) error {
-	return c.change(ctx, "remove etcd member", id, func(a answer, id uint64) error {
-		_, err := a.member.client.MemberRemove(ctx, id)
+	again, err := c.reconfigureOne(ctx, "remove etcd member", id, func(ctx context.Context, to *clientv3.Client, id uint64) error {
+		_, err := to.MemberRemove(ctx, id)
 		return err
 	})
+	if again && errors.Is(err, ErrNoMember) {
+		return nil
+	}
+	return err
 }
 
 // UpdatePeer tells the others that a member is now found at peerURL. It may
 // fail with ErrNoMember and, when somebody else is there, ErrURLTaken.
 func (c *Client) UpdatePeer(ctx context.Context, id, peerURL string) error {
-	return c.change(ctx, "change the peer URL of etcd member", id, func(a answer, id uint64) error {
-		_, err := a.member.client.MemberUpdate(ctx, id, []string{peerURL})
+	_, err := c.reconfigureOne(ctx, "change the peer URL of etcd member", id, func(ctx context.Context, to *clientv3.Client, id uint64) error {
+		_, err := to.MemberUpdate(ctx, id, []string{peerURL})
 		return err
 	})
+	return err
+}
+
+// firstTry is how long a change of the member list is waited for before it is asked for again. Each
+// further try has twice as long, for the sake of slow disks.
+const firstTry = time.Second
+
+// reconfigure is a transaction that changes the member list. Raft takes one such change at a time: a leader drops the next, and
+// tells nobody, until it has applied the last, or all that it took over when it was elected. So what is not answered is asked
+// for again, while there is a leader and ctx lasts. again tells that it was: an earlier try may have done it after all.
+func (c *Client) reconfigure(ctx context.Context, verb string, do func(context.Context, *clientv3.Client) error) (again bool, err error) {
+	for limit := firstTry; ; limit *= 2 {
+		unanswered := false
+		err := c.transact(ctx, verb, func(a answer) error {
+			once, cancel := context.WithTimeout(ctx, limit)
+			defer cancel()
+			err := do(once, a.member.client)
+			if unanswered = err != nil && (late(err) || timedOut(err)) && outlasts(ctx, once); unanswered {
+				return nil
+			}
+			return err
+		})
+		if !unanswered {
+			return limit > firstTry, err
+		}
+	}
+}
+
+// reconfigureOne is reconfigure for a member that is on the list.
+func (c *Client) reconfigureOne(ctx context.Context, verb, id string, do func(context.Context, *clientv3.Client, uint64) error) (again bool, err error) {
+	n, err := parseID(id)
+	if err != nil {
+		return false, err
+	}
+	return c.reconfigure(ctx, verb+" "+id, func(ctx context.Context, to *clientv3.Client) error { return do(ctx, to, n) })
+}
+
+// outlasts tells whether ctx goes on after part, which was made of it with a deadline.
+func outlasts(ctx, part context.Context) bool {
+	end, ends := ctx.Deadline()
+	partEnd, _ := part.Deadline()
+	return ctx.Err() == nil && (!ends || end.After(partEnd))
 }
 
 // MoveLeader makes the voter id the leader, and returns once it is. Only the

@@ -1,13 +1,19 @@
 package etcd
 
 import (
+	"context"
 	"errors"
 	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+	"golang.org/x/sync/errgroup"
 
 	"kuorum/internal/cluster"
 )
@@ -202,4 +208,76 @@ func TestThreeMembersLoseAVoterAndThenTheQuorum(t *testing.T) {
 	if err := alone.Promote(within(t, time.Second), lostID); exitCode(err) != cluster.ExitNoQuorum {
 		t.Errorf("promoted without a quorum: %v", err)
 	}
+}
+
+// TestChangesThatEtcdDrops: while one change of the member list is not applied, the leader drops the next and tells nobody.
+// Here a follower that stands still keeps the first from being applied: two meet, or one meets its own second try.
+func TestChangesThatEtcdDrops(t *testing.T) {
+	t.Parallel()
+	for name, learners := range map[string]int{"two at once": 2, "one that is late": 1} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			leader, follower := patientPair(t)
+			c, ids := dialTo(t, nil, leader), make([]string, learners)
+			url := func(i, port int) string { return fmt.Sprintf("http://127.0.0.%d:%d", i+1, port) }
+			change := func(verb string, do func(ctx context.Context, i int) error) {
+				t.Helper()
+				ctx, before := within(t, patience), leader.dropped(t)
+				follower.freeze(t)
+				var all errgroup.Group
+				for i := range learners {
+					all.Go(func() error { return do(ctx, i) })
+				}
+				waitFor(t, "etcd to drop a change", func() error {
+					if leader.dropped(t) == before {
+						return errors.New("it has not")
+					}
+					return nil
+				})
+				follower.signal(t, syscall.SIGCONT)
+				if err := all.Wait(); err != nil {
+					t.Fatalf("%s: %v", verb, err)
+				}
+			}
+			change("add", func(ctx context.Context, i int) error {
+				m, err := c.AddLearner(ctx, url(i, 1))
+				ids[i] = m.ID
+				return err
+			})
+			change("update", func(ctx context.Context, i int) error { return c.UpdatePeer(ctx, ids[i], url(i, 2)) })
+			members, err := c.Members(within(t, patience))
+			mustDo(t, err)
+			for i, id := range ids {
+				want := cluster.EtcdMember{ID: id, Learner: true, PeerURLs: []string{url(i, 2)}}
+				if !slices.ContainsFunc(members, func(m cluster.EtcdMember) bool { return cmp.Equal(m, want) }) {
+					t.Errorf("members are %+v, without %+v", members, want)
+				}
+			}
+			change("remove", func(ctx context.Context, i int) error { return c.Remove(ctx, ids[i]) })
+			if members, err = c.Members(within(t, patience)); err != nil || len(members) != 2 {
+				t.Errorf("members are %+v, %v", members, err)
+			}
+		})
+	}
+}
+
+// patientPair is a cluster of two whose leader stays one for seconds without its follower, and takes two learners at any time.
+func patientPair(t *testing.T) (leader, follower *server) {
+	t.Helper()
+	flags := []string{"--unsafe-no-fsync", "--election-timeout=5000", "--strict-reconfig-check=false", "--max-learners=2"}
+	leader, follower = startCluster(t, 1, flags...)[0], newServer(t, "m2", flags...) // two that begin together may split their votes, slowly
+	c := dialTo(t, nil, leader)
+	learner, err := c.AddLearner(within(t, patience), follower.peer)
+	mustDo(t, err)
+	follower.start(t, "existing", leader, follower)
+	waitFor(t, "the promotion", func() error { return c.Promote(within(t, patience), learner.ID) })
+	return leader, follower
+}
+
+// dropped is how many changes of the member list the server has dropped.
+func (s *server) dropped(t *testing.T) int {
+	t.Helper()
+	log, err := os.ReadFile(filepath.Join(s.dir, "log"))
+	mustDo(t, err)
+	return strings.Count(string(log), "ignoring conf change")
 }

@@ -78,16 +78,18 @@ func lostQuorum(err error) bool {
 		rpctypes.ErrGRPCNotLeader,
 		rpctypes.ErrGRPCLeaderChanged,
 		rpctypes.ErrGRPCStopped,
-		rpctypes.ErrGRPCTimeout,
-		rpctypes.ErrGRPCTimeoutDueToLeaderFail,
-		rpctypes.ErrGRPCTimeoutDueToConnectionLost,
 		rpctypes.ErrGRPCTimeoutWaitAppliedIndex,
 	} {
 		if is(err, known) {
 			return true
 		}
 	}
-	return rpctypes.ErrorDesc(err) == "raft proposal dropped" // raft's own error, which etcd passes on
+	return timedOut(err) || rpctypes.ErrorDesc(err) == "raft proposal dropped" // raft's own error, which etcd passes on
+}
+
+// timedOut tells whether a member says that a proposal was not applied in time. It may know that before the client whose time it was.
+func timedOut(err error) bool {
+	return is(err, rpctypes.ErrGRPCTimeout) || is(err, rpctypes.ErrGRPCTimeoutDueToLeaderFail) || is(err, rpctypes.ErrGRPCTimeoutDueToConnectionLost)
 }
 
 // noQuorum is the end of a search for somebody who can do a transaction.

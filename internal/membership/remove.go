@@ -343,23 +343,16 @@ func (s *Service) handOver(ctx context.Context, node cluster.Node, heir string) 
 	return nil
 }
 
-// removeTry is how long one try to remove a member may take. A new leader drops changes of members, and tells nobody,
-// until it has caught up with what it took over; and mostly the last one has handed over just before.
-const removeTry = 5 * time.Second // a client that finds no leader says so before
-
 // removeSettled waits while etcd's own guard is not sure of the voters, which
-// it is for five seconds after each of their starts. ErrNoMember may mean that an earlier try has done it.
+// it is for five seconds after each of their starts.
 func (s *Service) removeSettled(ctx context.Context, id string) error {
 	limited, cancel := context.WithTimeout(ctx, settle)
 	defer cancel()
 	tick := time.NewTicker(settleAgain)
 	defer tick.Stop()
 	for {
-		once, done := context.WithTimeout(limited, removeTry)
-		err := s.Etcd.Remove(once, id)
-		late := once.Err() != nil
-		done()
-		if err == nil || !late && !errors.Is(err, etcd.ErrUnsettled) {
+		err := s.Etcd.Remove(limited, id)
+		if !errors.Is(err, etcd.ErrUnsettled) {
 			return err
 		}
 		select {
