@@ -187,7 +187,7 @@ func (l *look) once(ctx context.Context) time.Duration {
 	}
 	if len(l.mine) == 0 {
 		l.pending = nil
-		l.heed() // there is no other, or nobody to write to
+		l.heed(ctx) // there is no other, or nobody to write to
 		return regularly
 	}
 	if wait := time.Until(l.next); l.tries > 0 && wait > 0 {
@@ -198,7 +198,7 @@ func (l *look) once(ctx context.Context) time.Duration {
 		l.told = false
 	}
 	if err == nil && wait == 0 {
-		l.heed()
+		l.heed(ctx)
 	}
 	switch {
 	case err != nil:
@@ -218,11 +218,16 @@ func (l *look) once(ctx context.Context) time.Duration {
 // backoff is the pause after so many tries.
 func backoff(tries int, most time.Duration) time.Duration { return min(again<<min(tries, 10), most) }
 
-// heed tells Leave that nothing more is to come.
-func (l *look) heed() {
-	if l.goes {
-		l.gone.Do(func() { close(l.left) })
+// heed tells Leave that nothing more is to come, and the log how the list is left: another server may have written it, or
+// this one in a write whose answer was lost.
+func (l *look) heed(ctx context.Context) {
+	if !l.goes {
+		return
 	}
+	l.gone.Do(func() {
+		l.Log.InfoContext(ctx, "this server is about to stop, the Service kubernetes leads to these", "addresses", l.known.addresses())
+		close(l.left)
+	})
 }
 
 // fail is for what is tried again: it is told once until it works.

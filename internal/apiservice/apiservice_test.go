@@ -595,6 +595,25 @@ func TestLeaveLooksAgain(t *testing.T) {
 	})
 }
 
+// TestLeaveTellsTheList, also where another server was quicker to write it.
+func TestLeaveTellsTheList(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newTown(t, 3, "+++", upstreams(ats("1 2 3")...))
+		defer w.run("cp3")()
+		w.after(time.Second, "1 2 3")
+		w.api.set(func() {
+			others := upstreams(ats("1 2")...)
+			w.api.slice, w.api.endpoints = others.slice, others.endpoints
+		})
+		if err := w.keepers["cp3"].Leave(t.Context()); err != nil {
+			t.Error(err)
+		}
+		if want := fmt.Sprintf("leads to these\" addresses=\"%s\"", ats("1 2")); !strings.Contains(w.log.String(), want) {
+			t.Errorf("the log lacks %s:\n%s", want, w.log.String())
+		}
+	})
+}
+
 // TestLeaveWhereItMakesNoDifference takes no time, and one that cannot write is not
 // waited for any longer than its caller wants.
 func TestLeaveWhereItMakesNoDifference(t *testing.T) {

@@ -115,26 +115,18 @@ func TestStoppedServerIsOffTheListFirst(t *testing.T) {
 		l.run(t, "lab", "start", victim)
 		l.awaitReady(t)
 	})
+	earlier := l.run(t, "logs", victim, "agent", "--tail", "1") // it has stopped in other tests
 	l.run(t, "lab", "stop", victim)
 	l.awaitLed(t, left, "cp1", "cp3")
 	log := l.run(t, "logs", victim, "agent", "--tail", "200")
-	before, _, stopped := cutLast(log, "stopping the node's components")
-	_, change, told := cutLast(before, "the Service kubernetes leads to other API servers")
-	now, _, _ := strings.Cut(change, "before=")
+	before, _, stopped := strings.Cut(log[max(0, strings.LastIndex(log, earlier)):], "stopping the node's components")
+	_, rest, told := strings.Cut(before, "about to stop, the Service kubernetes leads to these")
+	now, _, _ := strings.Cut(rest, "\n")
 	if !stopped || !told || strings.Contains(now, addressOf(victim)) || !strings.Contains(now, addressOf("cp1")) {
-		t.Errorf("%s has stopped before it was off the list:\n%s", victim, log)
+		t.Errorf("%s has stopped before it was off the list:\n%s", victim, before)
 	}
 	l.run(t, "lab", "start", victim)
 	l.awaitLed(t, 15*time.Second, "cp1", "cp2", "cp3")
-}
-
-// cutLast is strings.Cut at the last place.
-func cutLast(s, sep string) (before, after string, found bool) {
-	i := strings.LastIndex(s, sep)
-	if i < 0 {
-		return s, "", false
-	}
-	return s[:i], s[i+len(sep):], true
 }
 
 // TestPodNetworkHeals: whatever somebody removes of a node's network for pods is back within seconds.
