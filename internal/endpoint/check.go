@@ -39,48 +39,64 @@ func watch(ctx context.Context, interval time.Duration, kick <-chan struct{}, ch
 	}
 }
 
-// probe asks one backend whether it is ready, over one HTTP/2 connection that
-// is kept between checks: a TLS handshake costs both sides a hundred times what
-// the question costs. Each check begins with an HTTP/2 PING (RFC 9113, 6.7),
-// which a frozen backend does not answer and which costs an API server nearly
-// nothing: a request passes all of its filters. One that said it is ready is
-// asked that again after ReadyInterval only.
-type probe struct {
+// session is an HTTP/2 connection with one backend that is kept between questions: a TLS handshake
+// costs both sides a hundred times what a question costs.
+type session struct {
 	cfg     Config
 	address string
-	// pace is shared by all probes of a pool.
-	pace *pace
-	// hurried tells whether clients would be better off elsewhere. Where they
-	// would not, a backend may be as slow as Timeout.
-	hurried func() bool
 	raw     net.Conn          // nil when there is none
 	conn    *http2.ClientConn //nolint:staticcheck // net/http's own has no Ping
-	// ready is when the backend last said that it is; zero after any other
-	// answer, so that the next question is the whole one.
-	ready time.Time
 	// away tells that not even the backend's kernel answers. It is known long before a
 	// check has ended that takes a slow backend into account.
 	away *atomic.Bool
-	// waiting is host.Waiting: what is slow while all processors are taken is not dead. The
-	// backend may be on this machine, or in a lab share its processors.
-	waiting func() time.Duration
-	// unheard is unacknowledged, but for tests.
-	unheard func(net.Conn) bool
 }
 
-func newProbe(cfg Config, address string, pace *pace, hurried func() bool) *probe {
-	return &probe{cfg: cfg, address: address, pace: pace, hurried: hurried, away: new(atomic.Bool), waiting: host.Waiting, unheard: unacknowledged}
+func newSession(cfg Config, address string) *session {
+	return &session{cfg: cfg, address: address, away: new(atomic.Bool)}
 }
 
-// check takes at most five times the configured timeout. It is not safe for
-// concurrent use.
-func (p *probe) check(ctx context.Context) result {
-	start := time.Now()
-	v, err := p.judge(ctx)
-	if v != ready {
-		p.ready = time.Time{}
+// connect sees to it that the next question can be asked.
+func (s *session) connect(ctx context.Context) (verdict, error) {
+	if s.conn != nil && !s.conn.CanTakeNewRequest() { // the backend ends it, or has let a question wait for too long
+		s.close()
 	}
-	return result{verdict: v, err: err, begun: start, latency: time.Since(start), works: p.ready}
+	if s.conn != nil {
+		return ready, nil
+	}
+	return s.open(ctx)
+}
+
+func (s *session) open(ctx context.Context) (verdict, error) {
+	raw, err := (&net.Dialer{}).DialContext(ctx, "tcp", s.address)
+	if err != nil {
+		v := classify(err)
+		s.away.Store(v == silent)
+		return v, err
+	}
+	s.away.Store(false)
+	cfg, err := s.cfg.clientTLS()
+	if err != nil {
+		closeAll(raw)
+		return unready, err
+	}
+	cfg.NextProtos = []string{http2.NextProtoTLS}
+	secured := tls.Client(raw, cfg)
+	if err := secured.HandshakeContext(ctx); err != nil {
+		closeAll(raw)
+		return classify(err), err
+	}
+	conn, err := (&http2.Transport{}).NewClientConn(secured) //nolint:staticcheck // as above
+	if err != nil {
+		closeAll(raw)
+		return classify(err), err
+	}
+	s.raw, s.conn = secured, conn
+	return ready, nil
+}
+
+func (s *session) close() {
+	closeAll(s.raw)
+	s.raw, s.conn = nil, nil
 }
 
 // Every cluster has the namespace "default". An API server reads it from its etcd, when that has a leader, while
@@ -92,8 +108,8 @@ const (
 
 // read tells whether the backend has done as it was asked, on the connection that is there; several may read at a time.
 // Where nobody has given this process the right to (a cluster of an older version), each seems to.
-func (p *probe) read(ctx context.Context, path string) bool {
-	resp, err := p.get(ctx, path)
+func (s *session) read(ctx context.Context, path string) bool {
+	resp, err := s.get(ctx, path)
 	if err != nil {
 		return false
 	}
@@ -102,13 +118,49 @@ func (p *probe) read(ctx context.Context, path string) bool {
 	return resp.StatusCode < http.StatusInternalServerError && resp.StatusCode != http.StatusTooManyRequests
 }
 
-func (p *probe) get(ctx context.Context, path string) (*http.Response, error) {
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "https://"+p.cfg.ServerName+path, nil)
+func (s *session) get(ctx context.Context, path string) (*http.Response, error) {
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "https://"+s.cfg.ServerName+path, nil)
 	if err != nil {
 		return nil, err
 	}
 	req.Header.Set("User-Agent", "kuorum-endpoint")
-	return p.conn.RoundTrip(req)
+	return s.conn.RoundTrip(req)
+}
+
+// probe asks one backend whether it is ready. Each check begins with an HTTP/2 PING (RFC 9113, 6.7),
+// which a frozen backend does not answer and which costs an API server nearly
+// nothing: a request passes all of its filters. One that said it is ready is
+// asked that again after ReadyInterval only.
+type probe struct {
+	*session
+	// pace is shared by all probes of a pool.
+	pace *pace
+	// hurried tells whether clients would be better off elsewhere. Where they
+	// would not, a backend may be as slow as Timeout.
+	hurried func() bool
+	// ready is when the backend last said that it is; zero after any other
+	// answer, so that the next question is the whole one.
+	ready time.Time
+	// waiting is host.Waiting: what is slow while all processors are taken is not dead. The
+	// backend may be on this machine, or in a lab share its processors.
+	waiting func() time.Duration
+	// unheard is unacknowledged, but for tests.
+	unheard func(net.Conn) bool
+}
+
+func newProbe(cfg Config, address string, pace *pace, hurried func() bool) *probe {
+	return &probe{session: newSession(cfg, address), pace: pace, hurried: hurried, waiting: host.Waiting, unheard: unacknowledged}
+}
+
+// check takes at most five times the configured timeout. It is not safe for
+// concurrent use.
+func (p *probe) check(ctx context.Context) result {
+	start := time.Now()
+	v, err := p.judge(ctx)
+	if v != ready {
+		p.ready = time.Time{}
+	}
+	return result{verdict: v, err: err, begun: start, latency: time.Since(start), works: p.ready}
 }
 
 func (p *probe) judge(ctx context.Context) (verdict, error) {
@@ -256,17 +308,6 @@ func (p *probe) ask(ctx context.Context) (verdict, error) {
 	return v, err
 }
 
-// connect sees to it that the next question can be asked.
-func (p *probe) connect(ctx context.Context) (verdict, error) {
-	if p.conn != nil && !p.conn.CanTakeNewRequest() { // the backend ends it, or has let a question wait for too long
-		p.close()
-	}
-	if p.conn != nil {
-		return ready, nil
-	}
-	return p.open(ctx)
-}
-
 func (p *probe) exchange(ctx context.Context) (verdict, error) {
 	resp, err := p.get(ctx, "/readyz")
 	var body []byte
@@ -290,39 +331,6 @@ func (p *probe) exchange(ctx context.Context) (verdict, error) {
 		return ill, err
 	}
 	return unready, err
-}
-
-func (p *probe) open(ctx context.Context) (verdict, error) {
-	raw, err := (&net.Dialer{}).DialContext(ctx, "tcp", p.address)
-	if err != nil {
-		v := classify(err)
-		p.away.Store(v == silent)
-		return v, err
-	}
-	p.away.Store(false)
-	cfg, err := p.cfg.clientTLS()
-	if err != nil {
-		closeAll(raw)
-		return unready, err
-	}
-	cfg.NextProtos = []string{http2.NextProtoTLS}
-	secured := tls.Client(raw, cfg)
-	if err := secured.HandshakeContext(ctx); err != nil {
-		closeAll(raw)
-		return classify(err), err
-	}
-	conn, err := (&http2.Transport{}).NewClientConn(secured) //nolint:staticcheck // as above
-	if err != nil {
-		closeAll(raw)
-		return classify(err), err
-	}
-	p.raw, p.conn = secured, conn
-	return ready, nil
-}
-
-func (p *probe) close() {
-	closeAll(p.raw)
-	p.raw, p.conn = nil, nil
 }
 
 // classify judges a failed check. An answer that is merely not trusted is no

@@ -102,26 +102,26 @@ func (p *pool) owesWork(m *member) bool {
 // keepTrying has m do some work when it is pressed to, on a connection of its own: a check that waits for /readyz
 // does not delay that, nor does that delay the pings. It returns when ctx is done.
 func (p *pool) keepTrying(ctx context.Context, m *member) {
-	probe := newProbe(p.cfg, m.Address, nil, nil) // it never pings
-	defer probe.close()
+	s := newSession(p.cfg, m.Address)
+	defer s.close()
 	for {
 		select {
 		case <-ctx.Done():
 			return
 		case <-m.press:
 		}
-		if p.locked(p.owesWork, m) && !p.try(ctx, m, probe) {
-			probe.close()
+		if p.locked(p.owesWork, m) && !p.try(ctx, m, s) {
+			s.close()
 		}
 	}
 }
 
 // try has m read from etcd, for Timeout at most, and tells whether it did. While another does and m does not, it is asked
 // to read from its cache as well: one that does so time and again has a processor, and it is etcd that it waits for.
-func (p *pool) try(ctx context.Context, m *member, probe *probe) (did bool) {
+func (p *pool) try(ctx context.Context, m *member, s *session) (did bool) {
 	ctx, cancel := context.WithTimeout(ctx, time.Duration(p.cfg.Timeout))
 	defer cancel()
-	if _, err := probe.connect(ctx); err != nil {
+	if _, err := s.connect(ctx); err != nil {
 		return false
 	}
 	var control sync.WaitGroup
@@ -130,13 +130,13 @@ func (p *pool) try(ctx context.Context, m *member, probe *probe) (did bool) {
 	defer end()
 	control.Go(func() {
 		for wait(trying, cachePause) {
-			if p.locked(p.behind, m) && probe.read(ctx, fromCache) {
+			if p.locked(p.behind, m) && s.read(ctx, fromCache) {
 				p.noteCached(m)
 			}
 		}
 	})
 	for {
-		if asked := time.Now(); probe.read(ctx, fromEtcd) {
+		if asked := time.Now(); s.read(ctx, fromEtcd) {
 			p.noteWork(m, asked)
 			return true
 		}

@@ -241,19 +241,19 @@ func TestTrialTellsEtcdFromProcessors(t *testing.T) {
 	cfg := testConfig(a, s).withDefaults()
 	cfg.Timeout = cluster.Duration(4 * cachePause)
 	p := newPool(cfg, 0, slog.New(slog.DiscardHandler))
-	m, probe := p.members[0], newProbe(cfg, s.address, nil, nil)
-	defer probe.close()
-	eventually(t, "it works", func() bool { return p.try(t.Context(), m, probe) })
+	m, session := p.members[0], newSession(cfg, s.address)
+	defer session.close()
+	eventually(t, "it works", func() bool { return p.try(t.Context(), m, session) })
 	m.idle = true // so it is behind
 	s.starved.Store(true)
-	if p.try(t.Context(), m, probe) || m.late != 0 {
+	if p.try(t.Context(), m, session) || m.late != 0 {
 		t.Errorf("one that answers nothing works, or is late by %v", m.late)
 	}
 	s.starved.Store(false)
 	s.mute.Store(true)
-	eventually(t, "it is late", func() bool { return !p.try(t.Context(), m, probe) && m.late > 0 })
+	eventually(t, "it is late", func() bool { return !p.try(t.Context(), m, session) && m.late > 0 })
 	s.mute.Store(false)
-	eventually(t, "it works again", func() bool { return p.try(t.Context(), m, probe) })
+	eventually(t, "it works again", func() bool { return p.try(t.Context(), m, session) })
 	if m.idle || m.late != 0 {
 		t.Errorf("one that works is idle (%t), or late by %v", m.idle, m.late)
 	}

@@ -40,8 +40,8 @@ type Candidate struct {
 	State State
 	// Suspect is set from a failed connect until the next check, and while it comes and goes.
 	Suspect bool
-	// Leaving is set while it is about to stop, and while it does no work.
-	Leaving     bool
+	// Shunned is set while it is about to stop, while its machine is silent, and while it does no work.
+	Shunned     bool
 	Connections int
 }
 
@@ -70,7 +70,7 @@ func Order(candidates []Candidate, local string, turn uint) []int {
 
 func (c Candidate) rank() int {
 	switch {
-	case c.State == Healthy && c.Leaving:
+	case c.State == Healthy && c.Shunned:
 		return 3
 	case c.State == Healthy && !c.Suspect:
 		return 0
@@ -174,8 +174,8 @@ func (p *pool) acquire(tried []*member) (m *member, standing context.Context) {
 	defer p.mu.Unlock()
 	candidates, now := make([]Candidate, len(p.members)), time.Now()
 	for i, m := range p.members {
-		suspect, leaving := m.suspect || now.Before(m.unsteady), m.idle || now.Before(m.leaving)
-		candidates[i] = Candidate{Name: m.Name, State: m.state, Suspect: suspect, Leaving: leaving, Connections: m.load}
+		suspect, shunned := m.suspect || now.Before(m.unsteady), m.idle || now.Before(m.leaving)
+		candidates[i] = Candidate{Name: m.Name, State: m.state, Suspect: suspect, Shunned: shunned, Connections: m.load}
 	}
 	if len(tried) == 0 {
 		p.turn++
