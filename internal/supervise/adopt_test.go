@@ -238,10 +238,14 @@ func TestReplacedWithAnother(t *testing.T) {
 	old := pids(first)
 	leave()
 
-	processes[0].Digest = "new"
+	var ending atomic.Bool // was told while the old one lived
+	processes[0].Digest, processes[0].Ending = "new", func(context.Context) { ending.Store(alive(old["a"])) }
 	s, leave := running(t, st.dir, processes)
 	eventually(t, "b is replaced", func() bool { pid := pids(s)["b"]; return pid != 0 && pid != old["b"] })
 	waitReady(t, s)
+	if !ending.Load() {
+		t.Error("a was replaced without its Ending")
+	}
 	now := pids(s)
 	if now["a"] == old["a"] || now["c"] != old["c"] || alive(old["a"]) || alive(old["b"]) {
 		t.Errorf("PIDs were %v and are %v: want a and b replaced, c kept", old, now)

@@ -160,7 +160,7 @@ func (s *Supervisor) replace(ctx context.Context, u *unit, old *child) bool {
 		}
 	}
 	dead := old.ended() // while it waited for its turn, when nobody attended to it
-	killed, err := s.end(ctx, old, u.Name, u.StopTimeout)
+	killed, err := s.endUnit(ctx, old, u)
 	if err != nil {
 		if ctx.Err() == nil {
 			s.log.Error("component cannot be replaced", "component", u.Name, "error", err)

@@ -27,7 +27,7 @@ func (s *Supervisor) Restart(ctx context.Context, name string, between func(cont
 	}
 	defer s.letGo(u)
 	s.log.Info("component is restarted", "component", name, "pid", c.pid)
-	if _, err := s.end(ctx, c, u.Name, u.StopTimeout); err != nil {
+	if _, err := s.endUnit(ctx, c, u); err != nil {
 		c.asked.Store(false) // it may run on, and what ends it then is another matter
 		return err
 	}

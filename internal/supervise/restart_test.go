@@ -228,3 +228,24 @@ func TestDeathOfARealProcess(t *testing.T) {
 	leave()
 	mustStop(t, s)
 }
+
+// TestEndingComesFirst, in a restart as in a stop, and one that hangs is not waited for long.
+func TestEndingComesFirst(t *testing.T) {
+	f := &fakeSystem{}
+	var signalled []int // how often, at each Ending
+	ending := func(ctx context.Context) {
+		<-ctx.Done()
+		f.set(func() { signalled = append(signalled, len(f.signals)) })
+	}
+	inBubble(t, f, []Process{{Name: "a", Ending: ending}}, func(t *testing.T, s *Supervisor) {
+		if err := s.Restart(t.Context(), "a", nil); err != nil || time.Since(f.began) != endingPatience {
+			t.Errorf("after %v: %v", time.Since(f.began), err)
+		}
+		synctest.Wait()
+	}, func(t *testing.T, s *Supervisor) {
+		mustStop(t, s)
+		if diff := cmp.Diff([]int{0, 1}, signalled); diff != "" {
+			t.Error(diff)
+		}
+	})
+}

@@ -59,7 +59,7 @@ func (s *Supervisor) stop(ctx context.Context, u *unit) error {
 	c, _ := s.running(u)
 	if c != nil {
 		s.update(u, func() { u.state.Phase, u.state.Message = PhaseStopping, "" })
-		killed, err := s.end(ctx, c, u.Name, u.StopTimeout)
+		killed, err := s.endUnit(ctx, c, u)
 		if err != nil {
 			return err
 		}
@@ -71,6 +71,19 @@ func (s *Supervisor) stop(ctx context.Context, u *unit) error {
 	}
 	s.update(u, func() { u.state.Phase, u.state.Message = PhaseStopped, "" })
 	return s.removeRecord(u.Name)
+}
+
+// endingPatience is how long Ending may take.
+const endingPatience = 3 * time.Second
+
+// endUnit is end for a process of a unit, which has its say first.
+func (s *Supervisor) endUnit(ctx context.Context, c *child, u *unit) (killed bool, err error) {
+	if u.Ending != nil {
+		limited, cancel := context.WithTimeout(ctx, endingPatience)
+		u.Ending(limited)
+		cancel()
+	}
+	return s.end(ctx, c, u.Name, u.StopTimeout)
 }
 
 // end asks a process to end, insists after timeout, and waits until it is

@@ -61,6 +61,9 @@ type Process struct {
 	// why not. It must return soon after its context is done; it gets 2 s and
 	// may run several times at once. A nil Ready means: ready while it runs.
 	Ready func(context.Context) error
+	// Ending is called before a process of the unit is asked to end, be it stopped, replaced or restarted, and
+	// gets 3 s for what that should do first. It must return soon after its context is done. May be nil.
+	Ending func(context.Context)
 	// Died is told that a process of the unit is dead, and when that was seen: one
 	// that ended by itself, had to be killed, or was restarted. A Run that finds
 	// none running as it starts tells so too, whether there was one before or not.
