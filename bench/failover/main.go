@@ -4,7 +4,7 @@
 // scheduler lead. Probes start every 5 ms, writes every 10 and new connections every
 // 50, from the machines' own network.
 //
-//	go run ./bench/failover [-n 5] [-rounds 2] [-faults kill,freeze,cut,api-kill,api-freeze,etcd-freeze,roll] [-systems kuorum,guide,tuned] [-seen FILE]
+//	go run ./bench/failover [-n 5] [-rounds 2] [-faults kill,freeze,cut,api-kill,api-freeze,etcd-freeze,move,roll] [-systems kuorum,guide,tuned] [-seen FILE]
 //
 // Fifty tries take hours. With -seen each is kept in FILE as it ends, and the table is of all
 // that the file has: those of earlier calls count.
@@ -249,6 +249,15 @@ func everyServer(victim string) [][]string {
 	return orders
 }
 
+// moves are of etcd's lead, from each server to the next.
+func moves(string) [][]string {
+	var orders [][]string
+	for i := range 50 {
+		orders = append(orders, []string{"leader", "move", "etcd", servers()[(i+1)%len(servers())]})
+	}
+	return orders
+}
+
 func servers() []string { return []string{"cp1", "cp2", "cp3"} }
 
 func allFaults() []fault {
@@ -259,6 +268,7 @@ func allFaults() []fault {
 		{name: "api-kill", text: "its API server is killed", orders: once("fault", "kill", "%s/kube-apiserver"), length: func(s system) time.Duration { return cmp.Or(s.slow/2, 6*time.Second) }},
 		{name: "api-freeze", text: "its API server freezes", orders: once("fault", "pause", "%s/kube-apiserver"), length: func(s system) time.Duration { return cmp.Or(s.slow, 6*time.Second) }},
 		{name: "etcd-freeze", text: "its etcd freezes, and its API server is not ready", orders: once("fault", "pause", "%s/etcd"), length: func(s system) time.Duration { return cmp.Or(s.slow, 10*time.Second) }},
+		{name: "move", text: "etcd's lead is moved 50 times", orders: moves, length: func(system) time.Duration { return 40 * time.Second }},
 		// For kuorum alone: the others' balancers do not start with their machines.
 		{name: "roll", text: "it is rebooted in order, and then the two others", orders: everyServer, length: func(system) time.Duration { return 90 * time.Second }},
 	}

@@ -37,10 +37,11 @@ func kinds() []string { return []string{kindNew, kindReused, kindWrite, kindWatc
 // attemptLimit ends what hangs; longer than any outage that is told apart.
 const attemptLimit = 60 * time.Second
 
-// Objects are written in turn: who writes one object at a time waits for nobody.
+// Objects are written in turn, each again after 5 s. Two writes of one object that meet in an API server conflict, and
+// one begins again: with fewer objects a short stall makes so much work that it never ends.
 const (
 	list    = "/api/v1/namespaces/default/configmaps"
-	objects = 50
+	objects = 500
 	watched = list + "?watch=1&labelSelector=kuorum%3Dprobe&resourceVersion="
 )
 
@@ -206,12 +207,12 @@ func (p *prober) do(ctx context.Context, client *http.Client, method, path, body
 }
 
 func (p *prober) makeObjects(ctx context.Context, client *http.Client) error {
-	limited, cancel := context.WithTimeout(ctx, 20*time.Second)
+	limited, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
+	if p.do(limited, client, http.MethodGet, object(objects-1), "") == nil {
+		return nil // an earlier try has
+	}
 	for i := range int64(objects) {
-		if p.do(limited, client, http.MethodGet, object(i), "") == nil {
-			continue
-		}
 		body := fmt.Sprintf(`{"apiVersion":"v1","kind":"ConfigMap","metadata":{"name":"kuorum-probe-%d","labels":{"kuorum":"probe"}}}`, i)
 		if err := p.do(limited, client, http.MethodPost, list, body); err != nil {
 			return err

@@ -23,6 +23,10 @@ const warmUp = 2 * time.Second
 // settle is the time between a system's recovery and the next fault.
 const settle = 5 * time.Second
 
+// forgiven is longer than kuorum's balancers lead no clients to a server that has failed twice (ADR 0029). One
+// that fails again before that has none, and they would notice nothing.
+const forgiven = 21 * time.Second
+
 // system is what is compared: a lab, and what leads clients to its API.
 type system struct {
 	name string
@@ -32,6 +36,8 @@ type system struct {
 	peer *peer
 	// slow is how long the slowest recovery takes to watch; 0: no longer than ours.
 	slow time.Duration
+	// failed is when each machine of the present lab had its last fault.
+	failed map[string]time.Time
 }
 
 func (s system) title() string { return s.name }
@@ -92,6 +98,7 @@ func (s system) round(ctx context.Context, faults []fault, n int, every time.Dur
 			return err
 		}
 	}
+	s.failed = map[string]time.Time{}
 	for _, f := range faults {
 		for range n {
 			traces, err := s.try(ctx, f, config, every, raw)
@@ -114,6 +121,9 @@ func (s system) round(ctx context.Context, faults []fault, n int, every time.Dur
 func (s system) try(ctx context.Context, f fault, config string, every time.Duration, raw bool) (map[string]trace, error) { //nolint:revive // the flag is the user's
 	victim, err := s.gather(ctx)
 	if err != nil {
+		return nil, err
+	}
+	if err := idle(ctx, time.Until(s.failed[victim].Add(forgiven))); err != nil {
 		return nil, err
 	}
 	self, err := os.Executable()
@@ -141,6 +151,7 @@ func (s system) try(ctx context.Context, f fault, config string, every time.Dura
 	}
 	begun := time.Now()
 	<-time.After(warmUp)
+	s.failed[victim] = time.Now()
 	var failed error
 	for _, order := range f.orders(victim) {
 		if raw {
@@ -179,10 +190,14 @@ func (s system) mend(ctx context.Context, f fault, victim string) error {
 			return err
 		}
 	}
+	return idle(ctx, settle)
+}
+
+func idle(ctx context.Context, d time.Duration) error {
 	select {
 	case <-ctx.Done():
 		return ctx.Err()
-	case <-time.After(settle):
+	case <-time.After(d):
 		return nil
 	}
 }
