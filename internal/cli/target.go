@@ -18,6 +18,7 @@ import (
 	"kuorum/internal/etcd"
 	"kuorum/internal/host"
 	"kuorum/internal/lab"
+	"kuorum/internal/lull"
 	"kuorum/internal/membership"
 	"kuorum/internal/pki"
 )
@@ -141,17 +142,30 @@ func (a *app) target() (target, error) {
 }
 
 func labTarget(l *lab.Lab) target {
-	return target{
+	t := target{
 		spec:   l.Nodes(),
 		agents: l.Agents,
 		reports: func(ctx context.Context) ([]cluster.NodeReport, error) {
 			status, err := l.Status(ctx)
 			return status.Reports(), err
 		},
-		etcd: func(endpoints ...string) (*etcd.Client, error) {
-			return dialEtcd(etcd.Config{Endpoints: endpoints, Dial: l.Dial}, l.Client("etcd-ca.crt"), l.Client("etcd.crt"), l.Client("etcd.key"))
-		},
 	}
+	t.etcd = func(endpoints ...string) (*etcd.Client, error) {
+		config := etcd.Config{Endpoints: endpoints, Dial: l.Dial, Lull: t.awaitLull}
+		return dialEtcd(config, l.Client("etcd-ca.crt"), l.Client("etcd.crt"), l.Client("etcd.key"))
+	}
+	return t
+}
+
+// awaitLull is etcd.Config.Lull for a command. Where agents cannot be asked the lead is handed over all the same.
+func (t target) awaitLull(ctx context.Context) {
+	agents, err := t.agents()
+	if err != nil {
+		return
+	}
+	lull.Await(ctx, t.spec, func(ctx context.Context, n cluster.Node) error {
+		return agents.Call(ctx, n.Address, lull.Path, struct{}{}, nil)
+	})
 }
 
 // dialEtcd adds to config what the files have: an authority, a certificate and
@@ -200,17 +214,18 @@ func nodeTarget(dir string) (target, error) {
 // targetBy is the cluster of a cluster.yaml, as the machine whose files are in dir may ask it.
 func targetBy(spec *cluster.Spec, agents *agent.Client, dir string) target {
 	keys := component.EtcdFilesOf(spec, dir)
-	return target{
+	t := target{
 		spec:   spec,
 		agents: func() (*agent.Client, error) { return agents, nil },
 		reports: func(ctx context.Context) ([]cluster.NodeReport, error) {
 			return reportsFrom(ctx, agents, spec, dir), nil
 		},
-		etcd: func(endpoints ...string) (*etcd.Client, error) {
-			return dialEtcd(etcd.Config{Endpoints: endpoints}, keys.CA, keys.Cert, keys.Key)
-		},
 		by: func(newer *cluster.Spec) target { return targetBy(newer, agents, dir) },
 	}
+	t.etcd = func(endpoints ...string) (*etcd.Client, error) {
+		return dialEtcd(etcd.Config{Endpoints: endpoints, Lull: t.awaitLull}, keys.CA, keys.Cert, keys.Key)
+	}
+	return t
 }
 
 // reportsFrom asks all agents from the machine whose files are in dir. Its own is

@@ -39,6 +39,14 @@ func watch(ctx context.Context, interval time.Duration, kick <-chan struct{}, ch
 	}
 }
 
+// signal never blocks: c has room for one, and who has yet to look at an earlier one needs no other.
+func signal(c chan<- struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
+	}
+}
+
 // session is an HTTP/2 connection with one backend that is kept between questions: a TLS handshake
 // costs both sides a hundred times what a question costs.
 type session struct {

@@ -32,13 +32,14 @@ import (
 //
 // PartPath of the control socket takes POST with the query address=HOST:PORT of a
 // backend that is about to stop: 200 when its clients were sent elsewhere, within some
-// seconds, else the reason as text.
+// seconds, else the reason as text. A POST to LullPath begins a lull, see package lull.
 const (
 	VIPPath     = "/vip"
 	MovePath    = "/vip/move"
 	ExpectPath  = "/vip/expect"
 	ClientsPath = "/vip/clients"
 	PartPath    = "/backends/part"
+	LullPath    = "/backends/lull"
 )
 
 // VIPClients are the clients of the virtual IP that another machine had.
@@ -102,6 +103,7 @@ func (k *keeper) orders() http.Handler {
 			http.Error(w, err.Error(), http.StatusConflict)
 		}
 	})
+	mux.HandleFunc("POST "+LullPath, func(http.ResponseWriter, *http.Request) { k.lull() })
 	mux.HandleFunc("GET "+ClientsPath, func(w http.ResponseWriter, r *http.Request) {
 		since, _ := strconv.ParseUint(r.URL.Query().Get("since"), 10, 64) // no number: nothing is known
 		writeJSON(w, k.clients.Wait(r.Context(), since))
@@ -145,6 +147,9 @@ func (c Control) Expect(ctx context.Context, from string) error {
 func (c Control) Part(ctx context.Context, address string) error {
 	return c.post(ctx, PartPath+"?address="+address, nil)
 }
+
+// Lull is a POST to LullPath; it fails with ErrSilent.
+func (c Control) Lull(ctx context.Context) error { return c.post(ctx, LullPath, nil) }
 
 // Tell hands over the clients of another server; it fails as Move does.
 func (c Control) Tell(ctx context.Context, server netip.Addr, clients []netip.AddrPort) error {

@@ -123,7 +123,7 @@ func Run(ctx context.Context, path string, repeaters vrrp.Repeaters, log *slog.L
 	}
 	if cfg.VIP != nil {
 		b.keeper = newKeeper(*cfg.VIP, log)
-		b.keeper.partFrom, b.keeper.shun, b.keeper.repeaters = b.pool.partFrom, b.pool.shun, repeaters
+		b.keeper.partFrom, b.keeper.lull, b.keeper.shun, b.keeper.repeaters = b.pool.partFrom, b.pool.beginLull, b.pool.shun, repeaters
 	}
 	fronts, status, err := b.listen(ctx)
 	if err != nil {

@@ -487,3 +487,22 @@ func TestMuteClientsCostNoBackend(t *testing.T) {
 		t.Errorf("the API server has %d connections more, want 1", n)
 	}
 }
+
+// TestLullHoldsRequests of who is connected and of who connects, also after a long one, whose bytes the kernel could move unseen.
+func TestLullHoldsRequests(t *testing.T) {
+	const lull = 90 * time.Millisecond
+	a := newAuthority(t)
+	s := newAPIServer(t, a, "s1")
+	b := startBalancer(t, a, testConfig(a, s))
+	b.await(Healthy, s)
+	short, long := b.connect(), b.connect()
+	long.send("/name?" + strings.Repeat("x", 4*messageSize))
+	long.receive()
+	for who, ask := range map[string]func() string{"short": short.name, "long": long.name, "new": func() string { return b.connect().name() }} {
+		begun := time.Now()
+		b.core.pool.beginLull()
+		if got, took := ask(), time.Since(begun); got != s.name || took < lull {
+			t.Errorf("%s: %q after %v", who, got, took)
+		}
+	}
+}

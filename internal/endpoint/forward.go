@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"kuorum/internal/host"
+	"kuorum/internal/lull"
 )
 
 const (
@@ -28,7 +29,8 @@ type Dial func(ctx context.Context, client net.Conn) (net.Conn, error)
 // bytes both ways until both directions have ended or either breaks. The end
 // of one direction is passed on as such (half-close). Short messages are copied
 // through this process; of longer ones the kernel moves the bytes between two TCP
-// sockets (splice(2)), at six descriptors a connection.
+// sockets (splice(2)), at two more descriptors a direction; but never those for a backend,
+// which a lull must be able to hold back.
 // Nothing times out but what a client has to say after its API server has ended
 // (lastWords); peers that vanish are left to TCP keep-alive, which is for ln and dial to set.
 //
@@ -203,7 +205,8 @@ func (r *relay) join(ctx context.Context, client, server net.Conn) {
 type talk struct {
 	began           time.Time
 	asked, answered atomic.Int64 // when somebody last said something, in ns after began
-	long            atomic.Int32 // how many of the two are saying more than a message
+	long            atomic.Bool  // the backend is saying more than a message
+	gate            *lull.Gate   // that the client's words pass
 }
 
 // voice is one of the two who talk; without a talk nobody listens.
@@ -236,8 +239,8 @@ func (v voice) says() {
 // saysMuch copies many bytes.
 func (v voice) saysMuch(dst io.Writer, src io.Reader) error {
 	if v.talk != nil {
-		v.talk.long.Add(1)
-		defer v.talk.long.Add(-1)
+		v.talk.long.Store(true)
+		defer v.talk.long.Store(false)
 	}
 	_, err := io.CopyN(dst, src, streamSize)
 	v.says()
@@ -254,14 +257,14 @@ func (t *talk) pause(backend net.Conn) time.Duration {
 	return answered
 }
 
-// spoken is how long ago either side last said something, if that is known. Of those who say
+// spoken is how long ago either side last said something, if that is known. While the backend says
 // more than a message the kernel knows when the last bytes came and went.
 func (t *talk) spoken(backend net.Conn) (asked, answered time.Duration, known bool) {
 	last := t.answered.Load()
 	if last == 0 {
 		return 0, 0, false
 	}
-	if t.long.Load() == 0 {
+	if !t.long.Load() {
 		now := time.Since(t.began)
 		return now - time.Duration(t.asked.Load()), now - time.Duration(last), true
 	}
@@ -302,7 +305,7 @@ func (r *relay) copy(dst, src net.Conn, v voice) error {
 		if n == 0 || err != nil {
 			return err
 		}
-		if n < messageSize {
+		if n < messageSize || v.asks {
 			continue
 		}
 		if err := v.saysMuch(dst, src); errors.Is(err, io.EOF) {
@@ -326,6 +329,7 @@ func (r *relay) copyMessage(dst io.Writer, src syscall.RawConn, v voice) (int, e
 	}
 	if v.asks {
 		v.says() // who has begun to ask waits for an answer, also if the other is slow to hear it
+		v.talk.gate.Pass()
 	}
 	n, err := dst.Write(data)
 	v.says()

@@ -579,7 +579,7 @@ func TestPauseAfterALongAnswer(t *testing.T) {
 		}
 		eventually(t, "it pauses", func() bool { return pause() >= 50*time.Millisecond })
 	}
-	if there.talk.long.Load() != 1 {
+	if !there.talk.long.Load() {
 		t.Error("the long answer is over")
 	}
 	_, _ = io.WriteString(client, "!")

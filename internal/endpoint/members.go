@@ -243,6 +243,12 @@ func (p *pool) leave(address string) (*member, error) {
 	return m, nil
 }
 
+// beginLull holds back what all clients send, for a moment.
+func (p *pool) beginLull() {
+	p.gate.Begin()
+	p.log.Info("a lull begins, the lead of etcd is about to be handed over")
+}
+
 // silentFor is how long the API server of a machine that has gone silent gets no new connections, if there is
 // another: the checks have found out by then how it is.
 const silentFor = 5 * time.Second

@@ -384,8 +384,8 @@ func TestPartsInPauses(t *testing.T) {
 			}
 		}, parting / 2, parting - 10*time.Millisecond},
 		"says much": {func(ctx context.Context, l *link) {
-			l.talk.long.Add(1)
-			defer l.talk.long.Add(-1)
+			l.talk.long.Store(true)
+			defer l.talk.long.Store(false)
 			wait(ctx, 10*parting)
 		}, parting, parting + 10*time.Millisecond},
 	}

@@ -206,7 +206,7 @@ func (p *pool) attempt(ctx, standing context.Context, m *member) (*link, error) 
 		}
 		return nil, err
 	}
-	l := &link{Conn: conn, talk: talk{began: time.Now()}}
+	l := &link{Conn: conn, talk: talk{began: time.Now(), gate: &p.gate}}
 	l.release = func() { p.release(m, l) }
 	m.links[l] = struct{}{}
 	return l, nil

@@ -11,6 +11,7 @@ import (
 
 	"kuorum/internal/cluster"
 	"kuorum/internal/host"
+	"kuorum/internal/lull"
 )
 
 const (
@@ -44,6 +45,7 @@ type pool struct {
 	pace pace          // of all backends, when they are pinged
 	lag  pace          // by how much one was later to do some work than another
 	slow time.Duration // slowDial, but for tests
+	gate lull.Gate     // of all links
 	// waiting is host.Waiting, but for tests.
 	waiting func() time.Duration
 
@@ -159,14 +161,6 @@ func (m *member) doubt() {
 
 // ask wants m checked now.
 func (m *member) ask() { signal(m.kick) }
-
-// signal never blocks: c has room for one, and who has yet to look at an earlier one needs no other.
-func signal(c chan<- struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
-}
 
 // fall tells those who are connecting to m.
 func (m *member) fall() {

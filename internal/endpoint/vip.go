@@ -42,6 +42,8 @@ type keeper struct {
 	turns   chan vrrp.Change                // that history does not have yet
 	// partFrom sends the clients of a backend elsewhere; nil but in a whole balancer.
 	partFrom func(ctx context.Context, address string) error
+	// lull begins one; nil but in a whole balancer.
+	lull func()
 	// shun has new clients led to other machines than that one; nil but in a whole balancer. It must not block.
 	shun func(machine netip.Addr)
 	// repeaters speak for the router while this process, through which all clients go, gets no processor.

@@ -60,6 +60,9 @@ type Config struct {
 	// Dial connects to host:port; nil takes this process's own network. It
 	// must end with its context.
 	Dial func(ctx context.Context, address string) (net.Conn, error)
+	// Lull is called right before a leader is told to hand over, and returns when as few writes
+	// are on their way as can be had: they would be lost. It must end with its context. May be nil.
+	Lull func(context.Context)
 }
 
 // Dial prepares to ask members. It connects to nobody and does not block; the

@@ -149,6 +149,9 @@ func (c *Client) MoveLeader(ctx context.Context, id string) error {
 				Do:   "kuorum status",
 			}
 		}
+		if c.config.Lull != nil {
+			c.config.Lull(ctx)
+		}
 		_, err := a.member.client.MoveLeader(ctx, id)
 		return err
 	})

@@ -140,7 +140,7 @@ func NewAgent(options Options, disk membership.Disk, doors *doors) (*Agent, erro
 	if err := a.connect(); err != nil {
 		return nil, fmt.Errorf("cannot configure node %s: %w", machine.Node.Name, err)
 	}
-	a.supervisor, err = supervise.New(filepath.Join(component.RunDir, "components"), options.Log, a.mourn(a.holdBack(processes(machine, a.components))))
+	a.supervisor, err = supervise.New(filepath.Join(component.RunDir, "components"), options.Log, a.bequeath(a.mourn(a.holdBack(processes(machine, a.components)))))
 	if err != nil {
 		return nil, fmt.Errorf("cannot supervise node %s: %w", machine.Node.Name, err)
 	}
@@ -203,7 +203,7 @@ func startedBy(file string, disk membership.Disk, node cluster.Node) *cluster.Sp
 func (a *Agent) connect() error {
 	var err error
 	if a.machine.Spec.HasMember(a.machine.Node) {
-		if a.member, err = newMember(a.machine.Spec.Spec.Etcd); err != nil {
+		if a.member, err = a.newMember(); err != nil {
 			return err
 		}
 		a.member.data = a.newGuard()
@@ -211,7 +211,7 @@ func (a *Agent) connect() error {
 	if a.machine.Node.Role == cluster.RoleServer {
 		latest := a.machine
 		latest.Spec = a.spec.Load()
-		a.server, err = newServer(latest, a.options, a.agents, a.member, &a.spec)
+		a.server, err = a.newServer(latest)
 	}
 	return err
 }

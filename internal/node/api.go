@@ -19,6 +19,7 @@ import (
 	"kuorum/internal/datadir"
 	"kuorum/internal/history"
 	"kuorum/internal/lease"
+	"kuorum/internal/lull"
 	"kuorum/internal/membership"
 	"kuorum/internal/pki"
 	"kuorum/internal/relocation"
@@ -127,6 +128,7 @@ func (a *Agent) membersAPI() http.Handler {
 			return a.server.service.View(r.Context())
 		}))
 		mux.HandleFunc("POST "+apiservice.PartPath, a.partFrom(balancerControl))
+		mux.HandleFunc("POST "+lull.Path, a.beginLull(balancerControl))
 		more := http.NewServeMux()
 		a.server.memberAPI(more)
 		more.HandleFunc("POST "+membership.RenewPath, serve(a.renewOther))

@@ -38,12 +38,12 @@ type member struct {
 	led     ledMember // as seen from here
 }
 
-func newMember(timers cluster.Etcd) (*member, error) {
-	client, err := dialEtcd(component.EtcdFilesOf(&cluster.Spec{}, component.EtcDir), component.EtcdClient)
+func (a *Agent) newMember() (*member, error) {
+	client, err := a.dialEtcd(component.EtcdFilesOf(&cluster.Spec{}, component.EtcDir), component.EtcdClient)
 	if err != nil {
 		return nil, err
 	}
-	return &member{etcd: client, metrics: etcd.WatchMetrics(component.EtcdMetrics + "/metrics"), timers: timers}, nil
+	return &member{etcd: client, metrics: etcd.WatchMetrics(component.EtcdMetrics + "/metrics"), timers: a.machine.Spec.Spec.Etcd}, nil
 }
 
 func (m *member) status(ctx context.Context) *cluster.EtcdStatus {
@@ -81,14 +81,13 @@ type server struct {
 	waited  int // see correctMembers
 }
 
-// newServer uses the node's own member, which stays the caller's; nil: it has
-// none.
-func newServer(m component.Machine, options Options, agents *agent.Client, own *member, spec *atomic.Pointer[cluster.Spec]) (*server, error) {
-	s := &server{apart: own == nil, address: m.Node.Address, spec: spec}
+// newServer uses the node's own member, if it has one, which stays the agent's.
+func (a *Agent) newServer(m component.Machine) (*server, error) {
+	s := &server{apart: a.member == nil, address: m.Node.Address, spec: &a.spec}
 	var err error
-	if own != nil {
-		s.etcd = own.etcd
-	} else if s.etcd, err = dialEtcd(component.EtcdFilesOf(m.Spec, component.EtcDir), component.EtcdEndpoints(m.Spec, m.Node)...); err != nil {
+	if a.member != nil {
+		s.etcd = a.member.etcd
+	} else if s.etcd, err = a.dialEtcd(component.EtcdFilesOf(m.Spec, component.EtcDir), component.EtcdEndpoints(m.Spec, m.Node)...); err != nil {
 		return nil, err
 	}
 	if m.Spec.EtcdExternal() {
@@ -101,17 +100,17 @@ func newServer(m component.Machine, options Options, agents *agent.Client, own *
 		return nil, errors.Join(err, s.etcd.Close())
 	}
 	s.api, s.leases = apiClient{api}, throughBalancer(api)
-	s.service = newKeeper(options, m.Node.Name, agents, api)
-	s.members = newMembership(m, options, s, agents)
+	s.service = newKeeper(a.options, m.Node.Name, a.agents, api)
+	s.members = newMembership(m, a.options, s, a.agents)
 	return s, nil
 }
 
-func dialEtcd(files component.EtcdFiles, endpoints ...string) (*etcd.Client, error) {
+func (a *Agent) dialEtcd(files component.EtcdFiles, endpoints ...string) (*etcd.Client, error) {
 	config, err := etcdTLS(files)
 	if err != nil {
 		return nil, fmt.Errorf("cannot talk to etcd: %w", err)
 	}
-	return etcd.Dial(etcd.Config{Endpoints: endpoints, TLS: config})
+	return etcd.Dial(etcd.Config{Endpoints: endpoints, TLS: config, Lull: a.awaitLull})
 }
 
 // etcdTLS reads the client certificate again for each connection, so that a

@@ -165,7 +165,7 @@ func TestExternalFiles(t *testing.T) {
 		t.Fatal(err)
 	}
 	spec.Spec.Etcd = cluster.Etcd{External: cluster.ExternalEtcd{Endpoints: []string{"https://10.0.0.1:2379"}}}
-	if _, err := dialEtcd(component.EtcdFilesOf(spec, t.TempDir())); err == nil || !strings.Contains(err.Error(), "etcd-external/ca.crt") {
+	if _, err := new(Agent).dialEtcd(component.EtcdFilesOf(spec, t.TempDir())); err == nil || !strings.Contains(err.Error(), "etcd-external/ca.crt") {
 		t.Errorf("got %v", err)
 	}
 }

@@ -18,6 +18,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -29,6 +30,7 @@ import (
 	"kuorum/internal/endpoint"
 	"kuorum/internal/history"
 	"kuorum/internal/lease"
+	"kuorum/internal/lull"
 	"kuorum/internal/supervise"
 	"kuorum/internal/tickle"
 )
@@ -694,5 +696,26 @@ func TestClientsAreSentElsewhere(t *testing.T) {
 	slices.Sort(got)
 	if diff := cmp.Diff([]string{"cp1 " + address("cp1"), "cp2 " + address("cp1")}, got); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)
+	}
+}
+
+// TestWhoMayBeginALull: whoever may have to hand over the lead of etcd.
+func TestWhoMayBeginALull(t *testing.T) {
+	v := newVillageApart(t, 1)
+	var begun atomic.Int32
+	mux := http.NewServeMux()
+	mux.HandleFunc("POST "+endpoint.LullPath, func(http.ResponseWriter, *http.Request) { begun.Add(1) })
+	serveUnix(t, v.control("cp1"), mux)
+	begin := order{lull.Path, nothing{}, nil}
+	for _, caller := range []string{"cp2", v.spec.EtcdNodes()[0].Name, "somebody"} {
+		if err := v.post(t, caller, "cp1", begin); err != nil || begun.Swap(0) != 1 {
+			t.Errorf("%s begins none: %v", caller, err)
+		}
+	}
+	if err := v.post(t, "w1", "cp1", begin); !isRefused(err) || begun.Load() != 0 {
+		t.Errorf("a worker may do that: %v", err)
+	}
+	if err := v.post(t, "cp1", "cp2", begin); err == nil {
+		t.Error("a lull has begun without a balancer")
 	}
 }

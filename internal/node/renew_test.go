@@ -29,6 +29,7 @@ import (
 	"kuorum/internal/keyring"
 	"kuorum/internal/kubeapi"
 	"kuorum/internal/loadbalancer"
+	"kuorum/internal/lull"
 	"kuorum/internal/membership"
 	"kuorum/internal/pki"
 	"kuorum/internal/supervise"
@@ -132,6 +133,7 @@ func (v *village) settle(t *testing.T, n cluster.Node) {
 	if n.Role == cluster.RoleServer {
 		mux.Handle("GET "+clientsPath, membersOnly(a.tellClients(v.life, v.control(n.Name))))
 		mux.Handle("POST "+apiservice.PartPath, membersOnly(a.partFrom(v.control(n.Name))))
+		mux.Handle("POST "+lull.Path, membersOnly(a.beginLull(v.control(n.Name))))
 	}
 	mux.Handle("/", membersOnly(a.membersAPI()))
 	web := httptest.NewUnstartedServer(mux)

@@ -14,11 +14,14 @@ import (
 
 	"kuorum/internal/cluster"
 	"kuorum/internal/component"
+	"kuorum/internal/endpoint"
 	"kuorum/internal/etcd"
 	"kuorum/internal/history"
 	"kuorum/internal/host"
 	"kuorum/internal/keyring"
 	"kuorum/internal/lease"
+	"kuorum/internal/lull"
+	"kuorum/internal/pki"
 	"kuorum/internal/supervise"
 )
 
@@ -197,23 +200,77 @@ func (a *Agent) shedLead(ctx context.Context) {
 	w := etcd.LinkWatch{
 		Port: component.PortEtcdPeer, Patience: time.Duration(a.member.timers.ElectionTimeout) / 2, Log: a.options.Log,
 		Others: func() []netip.Addr { return a.others(a.spec.Load().EtcdNodes()) },
-		Flaps:  a.yieldEtcd,
+		Flaps: func(ctx context.Context, reached []netip.Addr) {
+			a.yieldEtcd(ctx, reached, "the link of "+a.machine.Node.Name+" comes and goes")
+		},
 	}
 	w.Run(ctx)
 }
 
-func (a *Agent) yieldEtcd(ctx context.Context, reached []netip.Addr) {
-	limited, cancel := context.WithTimeout(ctx, probeTime)
+// yieldEtcd gives the lead of etcd, if it is here, to a voter at one of these addresses; why is written down.
+func (a *Agent) yieldEtcd(ctx context.Context, heirs []netip.Addr, why string) {
+	limited, cancel := context.WithTimeout(ctx, 2*probeTime)
 	defer cancel()
-	own := a.machine.Node.Name
-	heir, term, err := a.member.etcd.Yield(limited, reached)
+	heir, term, err := a.member.etcd.Yield(limited, heirs)
 	if err == nil && heir != "" {
-		a.options.Log.Warn("the link of this leader of etcd comes and goes: it has handed over", "to", heir)
-		err = a.book.Explain(history.Sight{What: history.Etcd, Holder: heir, Term: term, From: own}, "handed over, since the link of "+own+" comes and goes")
+		a.options.Log.Info("the lead of etcd was handed over", "to", heir, "reason", why)
+		err = a.book.Explain(history.Sight{What: history.Etcd, Holder: heir, Term: term, From: a.machine.Node.Name}, "handed over, since "+why)
 	}
 	if err != nil {
-		a.options.Log.Warn("the link of this leader of etcd comes and goes", "error", err)
+		a.options.Log.Warn("cannot hand over the lead of etcd", "reason", why, "error", err)
 	}
+}
+
+// bequeath has the node's member hand over before it is asked to end. It would do so by itself then, but in no lull.
+func (a *Agent) bequeath(processes []supervise.Process) []supervise.Process {
+	for i, p := range processes {
+		if p.Name == "etcd" && a.member != nil {
+			processes[i].Ending = func(ctx context.Context) {
+				if heirs := a.followers(ctx); len(heirs) > 0 {
+					a.yieldEtcd(ctx, heirs, "the member of "+a.machine.Node.Name+" stops")
+				}
+			}
+		}
+	}
+	return processes
+}
+
+// followers are those whose agents say that their members follow this node's. Nobody is asked unless that leads.
+func (a *Agent) followers(ctx context.Context) []netip.Addr {
+	own := etcd.Newest(a.member.etcd.Statuses(ctx))
+	if own.Leader == "" || own.Leader != own.ID {
+		return nil
+	}
+	others := slices.DeleteFunc(slices.Clone(a.spec.Load().EtcdNodes()), func(n cluster.Node) bool { return n.Name == a.machine.Node.Name })
+	var follow []cluster.Node
+	for i, r := range a.agents.Reports(ctx, others) {
+		if r.Status != nil && r.Status.Etcd != nil && r.Status.Etcd.Leader == own.ID {
+			follow = append(follow, others[i])
+		}
+	}
+	return a.others(follow)
+}
+
+// awaitLull is etcd.Config.Lull. The own balancer is told directly: an agent that stops its components serves nobody any more.
+func (a *Agent) awaitLull(ctx context.Context) {
+	lull.Await(ctx, a.spec.Load(), func(ctx context.Context, n cluster.Node) error {
+		if n.Name == a.machine.Node.Name {
+			return balancerControl.Lull(ctx)
+		}
+		return a.agents.Call(ctx, n.Address, lull.Path, nothing{}, nil)
+	})
+}
+
+// beginLull answers lull.Path.
+func (a *Agent) beginLull(balancer endpoint.Control) http.HandlerFunc {
+	return serve(func(r *http.Request, _ nothing) (nothing, error) {
+		if !slices.ContainsFunc(a.spec.Load().EtcdNodes(), func(n cluster.Node) bool { return pki.PeerIs(r.TLS, n) }) {
+			if err := a.mayMoveLeads(r); err != nil {
+				return nothing{}, err
+			}
+		}
+		return nothing{}, balancer.Lull(r.Context())
+	})
 }
 
 // explain writes down why the lead of a program has just gone from here. What came of

@@ -1,0 +1,83 @@
+// Package lull is a moment in which balancers hold back what clients send, so that the lead of etcd
+// can change hands while no write is on its way. A leader that hands over drops what is proposed meanwhile
+// (Ongaro's thesis, 3.10) and tells no other member: such a write waits for seconds, and fails. See ADR 0047.
+package lull
+
+import (
+	"context"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"kuorum/internal/cluster"
+)
+
+// Path of a server's agent takes POST without arguments, from a server, a node with a member of etcd, or an
+// administrator: a lull has begun at its balancer when it answers.
+const Path = "/v1/lull"
+
+const (
+	// length is that of a lull. Nobody ends one, so nobody can fail to.
+	length = 90 * time.Millisecond
+	// ebb is the time that requests get to reach etcd's leader, when they have passed a balancer just before.
+	ebb = 40 * time.Millisecond
+	// stragglers is how long other balancers are waited for once the lull of one has begun. The
+	// rest of it, after this and ebb, is for the handover.
+	stragglers = 20 * time.Millisecond
+	// patience is how long the first one is waited for.
+	patience = 500 * time.Millisecond
+)
+
+// Gate is where what clients send waits during a lull. The zero value is open, and so is a nil one for ever.
+// It may be used by several goroutines.
+type Gate struct {
+	over atomic.Pointer[chan struct{}] // closed at the end of the present lull; nil: there is none
+}
+
+// Begin shuts the gate for 90 ms from now. It does not block.
+func (g *Gate) Begin() {
+	over := make(chan struct{})
+	g.over.Store(&over)
+	time.AfterFunc(length, func() {
+		g.over.CompareAndSwap(&over, nil)
+		close(over)
+	})
+}
+
+// Pass blocks until the lull is over that is now, if one is: lulls that follow each other starve nobody.
+func (g *Gate) Pass() {
+	if g == nil {
+		return
+	}
+	if over := g.over.Load(); over != nil {
+		<-*over
+	}
+}
+
+// Await has a lull begin at the balancers that carry the cluster's virtual IP, and returns when etcd's lead should be handed over: 40 to
+// 60 ms after the first has begun. Where none does, or there are none, it returns at once or after half a second, and the handover
+// is as etcd's own. begin must end with its context; it is called for all servers at a time, and not waited for beyond that.
+func Await(ctx context.Context, spec *cluster.Spec, begin func(context.Context, cluster.Node) error) {
+	if !spec.ServersHoldVIP() {
+		return
+	}
+	asking, enough := context.WithTimeout(ctx, patience)
+	defer enough()
+	var begun atomic.Bool
+	var all sync.WaitGroup
+	for _, n := range spec.Servers() {
+		all.Go(func() {
+			if begin(asking, n) == nil && !begun.Swap(true) {
+				time.AfterFunc(stragglers, enough)
+			}
+		})
+	}
+	all.Wait()
+	if !begun.Load() {
+		return
+	}
+	select {
+	case <-ctx.Done():
+	case <-time.After(ebb):
+	}
+}
