@@ -38,7 +38,7 @@ func kinds() []string { return []string{kindNew, kindReused, kindWrite, kindWatc
 const attemptLimit = 60 * time.Second
 
 // Objects are written in turn, each again after 5 s. Two writes of one object that meet in an API server conflict, and
-// one begins again: with fewer objects a short stall makes so much work that it never ends.
+// one begins again: with fewer objects a short stall would make more work.
 const (
 	list    = "/api/v1/namespaces/default/configmaps"
 	objects = 500
