@@ -37,7 +37,7 @@ func kinds() []string { return []string{kindNew, kindReused, kindWrite, kindWatc
 // attemptLimit ends what hangs; longer than any outage that is told apart.
 const attemptLimit = 60 * time.Second
 
-// Objects are written in turn, each again after 5 s. Two writes of one object that meet in an API server conflict, and
+// Objects are written in turn, each again after 5 s at the usual rate. Two writes of one object that meet in an API server conflict, and
 // one begins again: with fewer objects a short stall would make more work.
 const (
 	list    = "/api/v1/namespaces/default/configmaps"
