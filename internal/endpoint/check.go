@@ -2,6 +2,7 @@ package endpoint
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -22,30 +23,6 @@ import (
 
 // maxAnswer is more than any readyz answer; what is longer is cut.
 const maxAnswer = 64 << 10
-
-// watch runs check at once, then every interval from start to start, and at
-// once whenever kick is sent to. A check that takes longer than the interval
-// is followed by the next without a pause. It returns when ctx is done.
-func watch(ctx context.Context, interval time.Duration, kick <-chan struct{}, check func(context.Context)) {
-	for ctx.Err() == nil {
-		next := time.NewTimer(interval)
-		check(ctx)
-		select {
-		case <-ctx.Done():
-		case <-kick:
-		case <-next.C:
-		}
-		next.Stop()
-	}
-}
-
-// signal never blocks: c has room for one, and who has yet to look at an earlier one needs no other.
-func signal(c chan<- struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
-}
 
 // session is an HTTP/2 connection with one backend that is kept between questions: a TLS handshake
 // costs both sides a hundred times what a question costs.
@@ -154,21 +131,46 @@ type probe struct {
 	waiting func() time.Duration
 	// unheard is unacknowledged, but for tests.
 	unheard func(net.Conn) bool
+	// spoke is when the backend last said something to a client. One that has more to do than it can
+	// lets a ping wait behind all of that, and a frozen one says nothing to anybody.
+	spoke func() time.Time
+	// shown is when it has shown in the present check that it lives; zero: it has not.
+	shown time.Time
 }
 
 func newProbe(cfg Config, address string, pace *pace, hurried func() bool) *probe {
-	return &probe{session: newSession(cfg, address), pace: pace, hurried: hurried, waiting: host.Waiting, unheard: unacknowledged}
+	return &probe{
+		session: newSession(cfg, address), pace: pace, hurried: hurried,
+		waiting: host.Waiting, unheard: unacknowledged, spoke: func() time.Time { return time.Time{} },
+	}
 }
 
 // check takes at most five times the configured timeout. It is not safe for
 // concurrent use.
 func (p *probe) check(ctx context.Context) result {
 	start := time.Now()
+	p.shown = time.Time{}
 	v, err := p.judge(ctx)
 	if v != ready {
 		p.ready = time.Time{}
 	}
-	return result{verdict: v, err: err, begun: start, latency: time.Since(start), works: p.ready}
+	r := result{verdict: v, err: err, begun: start, latency: time.Since(start), works: p.ready}
+	if sign := cmp.Or(p.shown, time.Now()).Sub(start); sign >= leastLimit {
+		r.strained = p.earned(start) > sign
+	}
+	if r.strained && (v == lost || v == silent) {
+		r.verdict = slow
+	}
+	return r
+}
+
+// earned is how long the backend may take for an answer that it owes since then: its last word to a client
+// counts as one that took so long.
+func (p *probe) earned(since time.Time) time.Duration {
+	if spoke := p.spoke(); spoke.After(since) {
+		return slowness * spoke.Sub(since)
+	}
+	return 0
 }
 
 func (p *probe) judge(ctx context.Context) (verdict, error) {
@@ -224,6 +226,7 @@ func (p *probe) ping(ctx context.Context) error {
 		}()
 		p.raw, p.conn = nil, nil
 	case err == nil:
+		p.shown = time.Now()
 		p.away.Store(false)
 		return nil
 	case !errors.Is(asking.Err(), context.DeadlineExceeded):
@@ -239,7 +242,7 @@ func (p *probe) ping(ctx context.Context) error {
 }
 
 // hear waits for the answer to a ping, and tells for how long it did: as pace has it, and longer
-// where this process or others here had to wait for a processor. Kernels do not wait for one. Where
+// where it answers clients, or this process or others here had to wait for a processor. Kernels do not wait for one. Where
 // not even the other kernel confirms the ping, nor when it is sent again, the machine is away however
 // slow everybody is; lost is called when a packet seems to be.
 func (p *probe) hear(answer <-chan error, lost func()) (spent time.Duration, late bool, err error) {
@@ -261,7 +264,7 @@ func (p *probe) hear(answer <-chan error, lost func()) (spent time.Duration, lat
 		if spent >= limit && start.crowded(moment{time.Now(), p.waiting()}) {
 			limit = min(2*max(limit, spent), most)
 		}
-		if spent >= limit {
+		if limit = max(limit, min(p.earned(start.at), most)); spent >= limit {
 			break
 		}
 		late, err = await(answer, limit-spent)
@@ -309,6 +312,7 @@ func (p *probe) ask(ctx context.Context) (verdict, error) {
 	if v, err := p.connect(ctx); err != nil {
 		return v, err
 	}
+	p.shown = cmp.Or(p.shown, time.Now())
 	v, err := p.exchange(ctx)
 	if v == silent {
 		p.close()

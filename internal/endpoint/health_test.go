@@ -74,8 +74,6 @@ func TestOverdue(t *testing.T) {
 	}{
 		"healthy":                       {Healthy, at(1), at(1), false},
 		"unknown":                       {Unknown, at(1), at(1), false},
-		"down":                          {Down, at(999), at(999), true},
-		"down without alternative":      {Down, at(1), time.Time{}, false},
 		"draining for 29 s":             {Draining, at(971), at(1), false},
 		"draining for 30 s":             {Draining, at(970), at(1), true},
 		"alternative for 29 s":          {Draining, at(1), at(971), false},

@@ -244,6 +244,47 @@ func (p *pool) outdone(m *member) bool {
 	})
 }
 
+// dead tells whether m, if it is down, should lose its clients: its machine is away, or it alone is silent. Where all
+// stand still, as when they share a disk or processors, each request that is cut off is lost for nothing. The first
+// of them to go on gives the others illFor to follow.
+func (p *pool) dead(m *member, now time.Time) bool {
+	if m.state != Down {
+		return false
+	}
+	answers := func(other *member) bool {
+		return other.state != Down && !other.heard.Before(m.missed) && (other.since.Before(m.missed) || now.Sub(other.since) >= illFor)
+	}
+	silence := p.pace.limit(now, slowness*time.Duration(p.cfg.Timeout)) / 2 // who is lost has said nothing for two thirds of that
+	return m.away.Load() || slices.ContainsFunc(p.members, answers) && now.Sub(m.spoke()) >= silence
+}
+
+// askBeside has all others checked now.
+func (p *pool) askBeside(m *member) {
+	for _, other := range p.members {
+		if other != m {
+			other.ask()
+		}
+	}
+}
+
+// spoke is member.spoke for who has not the mutex.
+func (p *pool) spoke(m *member) time.Time {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return m.spoke()
+}
+
+// spoke is when m last said something to any of the clients that it has; zero: never. It looks at all of them.
+func (m *member) spoke() (last time.Time) {
+	now := time.Now()
+	for l := range m.links {
+		if _, answered, known := l.talk.spoken(l.Conn); known && now.Add(-answered).After(last) {
+			last = now.Add(-answered)
+		}
+	}
+	return last
+}
+
 // moment is a time, and for how long processes of this machine had waited for processors by then.
 type moment struct {
 	at     time.Time

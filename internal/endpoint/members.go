@@ -121,7 +121,7 @@ func (p *pool) expel(m *member) {
 // keepChecking returns when ctx is done.
 func (p *pool) keepChecking(ctx context.Context, m *member) {
 	probe := newProbe(p.cfg, m.Address, &p.pace, func() bool { return p.dispensable(m) })
-	probe.away = &m.away
+	probe.away, probe.spoke = &m.away, func() time.Time { return p.spoke(m) }
 	defer probe.close()
 	watch(ctx, time.Duration(p.cfg.Interval), m.kick, func(ctx context.Context) {
 		if p.doubted(m) {
@@ -137,6 +137,30 @@ func (p *pool) keepChecking(ctx context.Context, m *member) {
 			m.kickAfter(hopefulInterval)
 		}
 	})
+}
+
+// watch runs check at once, then every interval from start to start, and at
+// once whenever kick is sent to. A check that takes longer than the interval
+// is followed by the next without a pause. It returns when ctx is done.
+func watch(ctx context.Context, interval time.Duration, kick <-chan struct{}, check func(context.Context)) {
+	for ctx.Err() == nil {
+		next := time.NewTimer(interval)
+		check(ctx)
+		select {
+		case <-ctx.Done():
+		case <-kick:
+		case <-next.C:
+		}
+		next.Stop()
+	}
+}
+
+// signal never blocks: c has room for one, and who has yet to look at an earlier one needs no other.
+func signal(c chan<- struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
+	}
 }
 
 // A backend that is not healthy since a short time may be starting: somebody

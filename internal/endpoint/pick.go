@@ -30,7 +30,7 @@ const (
 	// its client waits for no answer, if another backend works.
 	Refused State = "refused"
 	// Down backends do not answer in time: dead or unreachable machines, and
-	// frozen processes. Their connections are closed at once.
+	// frozen processes. Their connections are closed at once, unless all stand still.
 	Down State = "down"
 )
 
@@ -238,8 +238,8 @@ const (
 	ready
 	// unasked: this process had not even the means to ask. It says nothing of the backend.
 	unasked
-	// slow: it lives, and does not say in time whether it is ready. While etcd has no leader
-	// all API servers are like that, and to cut everything would help nobody.
+	// slow: it lives, and does not say in time whether it is ready. While etcd has no leader, or clients ask
+	// more than can be done, all API servers are like that, and to cut everything would help nobody.
 	slow
 	// unready: something lives there, but it is about to stop, or the check itself
 	// cannot judge (wrong certificate). Never a reason to cut soon.
@@ -248,7 +248,7 @@ const (
 	ill
 	// refused: nothing listens.
 	refused
-	// lost: it was well, and does not even answer a ping any more, for longer
+	// lost: it was well, and does not even answer a ping any more, nor any client, for longer
 	// than anybody has needed of late.
 	lost
 )
@@ -334,15 +334,5 @@ func (h health) incurable(now, better, works time.Time) bool {
 // connection is all there is. The drain time counts from the later of the two
 // so that the first of several backends to recover does not get everything.
 func (h health) overdue(now, better time.Time, drain time.Duration) bool {
-	if better.IsZero() {
-		return false
-	}
-	switch h.state {
-	case Down:
-		return true
-	case Draining, Refused:
-		return now.Sub(h.since) >= drain && now.Sub(better) >= drain
-	default:
-		return false
-	}
+	return (h.state == Draining || h.state == Refused) && !better.IsZero() && now.Sub(h.since) >= drain && now.Sub(better) >= drain
 }

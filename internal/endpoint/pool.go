@@ -9,7 +9,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"kuorum/internal/cluster"
 	"kuorum/internal/host"
 	"kuorum/internal/lull"
 )
@@ -56,6 +55,7 @@ type pool struct {
 	turn    uint
 	pressed time.Time // since when all are to do some work again
 	lit     bool      // some backend was healthy at the last verdict
+	dimmed  time.Time // when that ended
 	version uint64
 	turned  chan struct{} // closed at the next version, see States
 }
@@ -84,6 +84,10 @@ type member struct {
 	links    map[*link]struct{}
 	// alive is when the last check began that found it ready.
 	alive time.Time
+	// heard is when the last check began that it answered at all, and missed that for which it went down.
+	heard, missed time.Time
+	// strained is when a check last found that it has more to do than it can.
+	strained time.Time
 	// works is when it said so itself for the last time, and did when it was last asked to do some, and did it.
 	works, did time.Time
 	// asker is a client that has asked something at asks, and not had a word since.
@@ -124,6 +128,8 @@ type result struct {
 	begun   time.Time
 	latency time.Duration
 	works   time.Time // when it said last that it is ready; zero unless it is
+	// strained tells that it was slow even to show that it lives, and answered clients meanwhile.
+	strained bool
 }
 
 // newPool starts to take turns at number turn, which should differ between the
@@ -189,6 +195,9 @@ func (p *pool) record(ctx context.Context, m *member, r result) {
 	wasLit := p.lit
 	events := p.apply(m, r, time.Now())
 	wentDark := wasLit && !p.lit
+	if wentDark {
+		p.dimmed = time.Now()
+	}
 	p.mu.Unlock()
 	p.tell(ctx, events)
 	if wentDark {
@@ -213,25 +222,19 @@ func (p *pool) apply(m *member, r result, now time.Time) []event {
 	m.health = m.next(r.verdict, p.cfg.Fall, p.cfg.Rise, now)
 	m.ailing = m.state == Draining && !m.ill.IsZero()
 	judged := p.moment(now)
-	if m.judged.crowded(judged) && now.Sub(m.since) < strainedFor {
+	if (r.strained || m.judged.crowded(judged)) && now.Sub(m.since) < strainedFor {
 		// Every server says then at times that its etcd does not answer, and clients would be sent
 		// from one to the next. It counts from when there are processors again.
 		m.ill = time.Time{}
 	}
-	m.judged, m.suspect, m.latency, m.problem = judged, false, r.latency, ""
-	if r.verdict == ready {
-		m.alive, m.works = r.begun, r.works
-	}
+	m.note(r, judged)
 	p.pressAfter(m, before, r.verdict, now)
-	if r.err != nil {
-		m.problem = r.err.Error()
-	}
-	p.lit = p.anyHealthy()
+	p.lit = !p.better(nil).IsZero()
 	var events []event
 	if m.state != before {
 		m.leaving = time.Time{} // it has stopped, or has come back
 		p.change()
-		events = append(events, m.turned(before, now))
+		events = append(events, p.turnedTo(m, before, r.begun, now))
 	}
 	for _, other := range p.members {
 		if cut := p.leftBehind(other, now); len(cut) > 0 {
@@ -241,12 +244,29 @@ func (p *pool) apply(m *member, r result, now time.Time) []event {
 	return events
 }
 
+// note keeps what a check has found out, which ended at that moment.
+func (m *member) note(r result, judged moment) {
+	m.judged, m.suspect, m.latency, m.problem = judged, false, r.latency, ""
+	if r.err != nil {
+		m.problem = r.err.Error()
+	}
+	if r.strained {
+		m.strained = judged.at
+	}
+	switch r.verdict {
+	case ready:
+		m.heard, m.alive, m.works = r.begun, r.begun, r.works
+	case slow, unready, ill:
+		m.heard = r.begun
+	}
+}
+
 // leftBehind are the connections with m whose clients would be better off elsewhere now. One that
 // takes no more clients is stopping, and may let those that it has wait or try again until it
 // has: they part from it as from a balancer that stops.
 func (p *pool) leftBehind(m *member, now time.Time) []*link {
 	better := p.better(m)
-	if m.overdue(now, better, time.Duration(p.cfg.DrainTimeout)) || m.incurable(now, better, p.worked(m)) {
+	if p.dead(m, now) || m.overdue(now, better, time.Duration(p.cfg.DrainTimeout)) || m.incurable(now, better, p.worked(m, now)) {
 		return m.drop()
 	}
 	if m.state != Refused || better.IsZero() {
@@ -275,13 +295,17 @@ func (m *member) stumble(now time.Time) {
 	m.fell = now
 }
 
-// turned does what the new state demands.
-func (m *member) turned(before State, now time.Time) event {
+// turnedTo does what the new state of m demands, which a check has found that began then.
+func (p *pool) turnedTo(m *member, before State, begun, now time.Time) event {
 	e := event{Backend: m.Backend, was: before, state: m.state, reason: m.problem}
 	switch m.state {
 	case Down:
 		m.fall()
-		e.cut = m.drop()
+		m.missed = begun
+		if p.dead(m, now) || !slices.Contains(p.members, m) {
+			e.cut = m.drop()
+		}
+		p.askBeside(m)
 		if before == Healthy && !m.idle { // else it has already
 			m.stumble(now)
 		}
@@ -345,10 +369,14 @@ func (p *pool) better(m *member) time.Time {
 	return since
 }
 
-// worked is when a healthy backend other than m last said that it works; zero if none is.
-func (p *pool) worked(m *member) time.Time {
+// worked is when a healthy backend other than m last said that it works; zero if none is. If m has more to do
+// than it can, one that has had so as well of late is no better: it would have again with these clients.
+func (p *pool) worked(m *member, now time.Time) time.Time {
 	var last time.Time
 	for _, other := range p.members {
+		if now.Sub(m.strained) < strainedFor && now.Sub(other.strained) < lately {
+			continue
+		}
 		if other != m && other.state == Healthy && other.works.After(last) {
 			last = other.works
 		}
@@ -365,28 +393,4 @@ func (p *pool) dispensable(m *member) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return !p.better(m).IsZero() && time.Since(m.since) >= busyFor
-}
-
-// outlook is how the API servers look from here. lit: a client would be led to one that
-// works. apart: the machines of so many do not answer that they may be a quorum together,
-// without this one.
-func (p *pool) outlook() (lit, apart bool) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	away := 0
-	for _, m := range p.members {
-		if m.away.Load() {
-			away++
-		}
-	}
-	return p.anyHealthy(), away >= cluster.Quorum(len(p.members))
-}
-
-func (p *pool) anyHealthy() bool {
-	for _, m := range p.members {
-		if m.state == Healthy {
-			return true
-		}
-	}
-	return false
 }

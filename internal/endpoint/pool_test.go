@@ -288,6 +288,7 @@ func TestUnsteadyIsPassedOver(t *testing.T) {
 		turn(ready)
 		gets(1, 2) // once is no habit
 		<-time.After(2 * time.Second)
+		p.record(t.Context(), p.members[1], judged(ready))
 		turn(lost)
 		turn(ready)
 		gets(0, 3)
@@ -307,9 +308,9 @@ func TestUnsteadyIsPassedOver(t *testing.T) {
 // judged is the result of a whole question.
 func judged(v verdict) result {
 	if v == ready {
-		return result{verdict: v, works: time.Now()}
+		return result{verdict: v, begun: time.Now(), works: time.Now()}
 	}
-	return result{verdict: v}
+	return result{verdict: v, begun: time.Now()}
 }
 
 // The life of connections to s1, second by second, with a check of both
@@ -323,7 +324,12 @@ func TestWhenConnectionsAreCut(t *testing.T) {
 	}{
 		"healthy":                        {forever(ready), forever(ready), 0},
 		"silent":                         {[]verdict{ready, ready, silent}, forever(ready), 3 * s},
-		"silent, nobody else":            {[]verdict{ready, ready, silent}, forever(refused), 3 * s},
+		"silent, nobody else":            {[]verdict{ready, ready, silent}, forever(refused), 0},
+		"lost":                           {[]verdict{ready, lost, silent}, forever(ready), s},
+		"lost, the other is ill":         {[]verdict{ready, lost, silent}, forever(ill), s},
+		"all stand still, and go on":     {[]verdict{ready, lost, silent, silent, ready}, []verdict{ready, lost, silent, ready}, 0},
+		"all stand still, one goes on":   {[]verdict{ready, lost, silent}, []verdict{ready, lost, silent, ready}, 5 * s},
+		"all stand still for good":       {[]verdict{ready, lost, silent}, []verdict{ready, lost, silent}, 0},
 		"one slow answer":                {[]verdict{ready, silent, ready}, forever(ready), 0},
 		"drains for 30 s":                {[]verdict{ready, unready}, forever(ready), 31 * s},
 		"drains, ready again":            {[]verdict{ready, unready, unready, ready}, forever(ready), 0},

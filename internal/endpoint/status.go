@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net"
 	"net/http"
+	"slices"
 	"strconv"
 	"time"
 
@@ -44,6 +45,27 @@ func (p *pool) status() []BackendStatus {
 		})
 	}
 	return list
+}
+
+// commonFor is how long trouble of all API servers is taken for what every balancer sees, if all of them can be reached:
+// etcd elects, or a disk that they share stands still. What lasts longer may be this machine's own.
+const commonFor = 10 * time.Second
+
+// outlook is how the API servers look from here. lit: a client would be led to one that works, or no other balancer
+// would do better: they have more to do than they can, or all are in trouble. apart: the machines of so many do not
+// answer that they may be a quorum together, without this one.
+func (p *pool) outlook() (lit, apart bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	away, common := 0, time.Since(p.dimmed) < commonFor
+	for _, m := range p.members {
+		if m.away.Load() {
+			away++
+		}
+		common = common && m.state != Refused
+		lit = lit || m.state == Healthy || m.state == Draining && time.Since(m.strained) < strainedFor
+	}
+	return lit || common && away == 0, away >= cluster.Quorum(len(p.members))
 }
 
 // StatesPath of the status server answers GET with States. With the query
@@ -99,7 +121,7 @@ func (p *pool) states(ctx context.Context, since uint64) States {
 func (p *pool) handler() *http.ServeMux {
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /healthz", func(w http.ResponseWriter, _ *http.Request) {
-		if lit, _ := p.outlook(); !lit {
+		if !slices.ContainsFunc(p.status(), func(b BackendStatus) bool { return b.Healthy }) {
 			http.Error(w, "no backend is healthy", http.StatusServiceUnavailable)
 			return
 		}

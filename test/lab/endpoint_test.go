@@ -368,6 +368,33 @@ func TestBusyServersKeepTheVirtualIP(t *testing.T) {
 	l.awaitReady(t)
 }
 
+// TestTroubleOfAllMovesNoVirtualIP: while all of etcd stands still each balancer finds out at another time that no API
+// server works, and none would serve the holder's clients better.
+func TestTroubleOfAllMovesNoVirtualIP(t *testing.T) {
+	l := threeServers(t)
+	all := []string{"cp1", "cp2", "cp3"}
+	l.awaitReady(t)
+	l.holder(t, all...)
+	begun := time.Now()
+	t.Cleanup(func() { l.run(t, "fault", "heal", "--all") })
+	for _, name := range all {
+		l.run(t, "fault", "pause", name+"/etcd")
+	}
+	eventually(t, 20*time.Second, func() error {
+		for _, name := range all {
+			if says := l.on(t, name, "curl", "-sS", "http://127.0.0.1:6442/healthz"); !strings.HasPrefix(says, "no backend") {
+				return fmt.Errorf("the balancer of %s says %q", name, says)
+			}
+		}
+		return nil
+	})
+	l.run(t, "fault", "heal", "--all")
+	l.awaitReady(t)
+	if turns := l.pastHolders(t, begun); len(turns) > 0 {
+		t.Errorf("the virtual IP moved: %+v", turns)
+	}
+}
+
 // toolsPod says something all the time, and what it is told.
 const toolsPod = `apiVersion: v1
 kind: Pod

@@ -1,0 +1,178 @@
+package endpoint
+
+import (
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"kuorum/internal/cluster"
+)
+
+// strained is a check of a server that has more to do than it can.
+func strained() result { return result{verdict: slow, begun: time.Now(), strained: true} }
+
+// withClient is a pool of healthy backends, the first of which has a client.
+func withClient(t *testing.T, backends int) (*pool, *link) {
+	t.Helper()
+	p := fakePool(backends, accept)
+	for _, m := range p.members {
+		p.record(t.Context(), m, judged(ready))
+	}
+	conn, err := p.connect(t.Context())
+	if err != nil || p.connections()[0] != 1 {
+		t.Fatalf("connections are %v, error %v", p.connections(), err)
+	}
+	t.Cleanup(func() { closeAll(conn) })
+	wait(t.Context(), time.Minute)
+	l, _ := conn.(*link)
+	return p, l
+}
+
+// A server that answers its clients is slow and not lost, however late it is for pings and handshakes.
+func TestProbeTellsOverloadedFromFrozen(t *testing.T) {
+	a := newAuthority(t)
+	s := newAPIServer(t, a, "s1")
+	cfg := testConfig(a, s).withDefaults()
+	cfg.Timeout = cluster.Duration(300 * time.Millisecond)
+	p := newProbe(cfg, s.address, &pace{}, func() bool { return true })
+	defer p.close()
+	p.waiting, p.spoke = nobody, time.Now
+	gives := func(v verdict, text string) bool {
+		r := p.check(t.Context())
+		return r.verdict == v && r.strained == (v == slow) && strings.HasSuffix(r.err.Error(), text)
+	}
+	eventually(t, "a ping is waited for as long as can be", func() bool { // see TestProbeAsksForReadinessOnceInAWhile
+		s.thaw()
+		if p.check(t.Context()).verdict != ready {
+			return false
+		}
+		s.freeze()
+		p.pace = &pace{}
+		return gives(slow, "ping within 900ms")
+	})
+	eventually(t, "no handshake is no silence", func() bool { return gives(slow, "within 300ms") })
+	last := time.Now()
+	p.spoke = func() time.Time { return last }
+	eventually(t, "it is when clients hear nothing either", func() bool { return gives(silent, "within 300ms") })
+}
+
+// One that waits for its etcd answers clients as well, from its cache, but is quick to show that it lives.
+func TestProbeTellsOverloadedFromHanging(t *testing.T) {
+	a := newAuthority(t)
+	s := newAPIServer(t, a, "s1")
+	cfg := testConfig(a, s).withDefaults()
+	cfg.Timeout = cluster.Duration(2 * leastLimit)
+	p := lone(cfg, s)
+	defer p.close()
+	p.spoke = time.Now
+	s.mute.Store(true)
+	for _, how := range []string{"by a handshake", "by a ping"} {
+		eventually(t, "it shows that "+how, func() bool {
+			if how == "by a handshake" {
+				p.close()
+			}
+			r := p.check(t.Context())
+			return r.verdict == slow && !r.strained
+		})
+	}
+}
+
+// TestWhoIsDownAndKeepsClients: beside what TestWhenConnectionsAreCut has.
+func TestWhoIsDownAndKeepsClients(t *testing.T) {
+	for name, c := range map[string]struct {
+		away, asked, speaks, keeps bool // asked: the other has answered meanwhile
+	}{
+		"it alone is silent":         {asked: true},
+		"nothing is known of others": {keeps: true},
+		"but its machine is away":    {away: true},
+		"it answers its client":      {asked: true, speaks: true, keeps: true},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			p, client := withClient(t, 2)
+			missed := judged(lost)
+			wait(t.Context(), leastLimit)
+			if c.asked {
+				p.record(t.Context(), p.members[1], judged(ready))
+			}
+			if c.speaks {
+				client.talk.backend().says()
+			}
+			p.members[0].away.Store(c.away)
+			p.record(t.Context(), p.members[0], missed)
+			if keeps := p.connections()[0] == 1; keeps != c.keeps {
+				t.Errorf("%s: it keeps its client: %v", name, keeps)
+			}
+			if len(p.members[1].kick) == 0 {
+				t.Errorf("%s: the other is not checked at once", name)
+			}
+			wait(t.Context(), leastLimit)
+			p.record(t.Context(), p.members[1], judged(ready))
+			if p.connections()[0] != 0 {
+				t.Errorf("%s: it keeps its client though it alone is silent now", name)
+			}
+		})
+	}
+}
+
+// TestOverloadIsNotPassedOn: the clients of a server that has more to do than it can go to one that has been
+// well, but not to one that has just had too much itself.
+func TestOverloadIsNotPassedOn(t *testing.T) {
+	for name, c := range map[string]struct {
+		otherToo bool
+		want     time.Duration
+	}{
+		"the other has been well": {false, time.Second + strainedFor + illFor},
+		"the other had too much":  {true, lately},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			p, _ := withClient(t, 2)
+			start := time.Now()
+			if c.otherToo {
+				p.record(t.Context(), p.members[1], strained())
+			}
+			for p.connections()[0] == 1 {
+				p.record(t.Context(), p.members[0], strained())
+				wait(t.Context(), time.Second)
+				p.record(t.Context(), p.members[1], judged(ready))
+			}
+			if took := time.Since(start); took != c.want {
+				t.Errorf("%s: cut after %v, want %v", name, took, c.want)
+			}
+		})
+	}
+}
+
+// TestTroubleOfAllIsNoDarkness: the virtual IP stays where another balancer would find the same.
+func TestTroubleOfAllIsNoDarkness(t *testing.T) {
+	all := func(v verdict) func() result { return func() result { return judged(v) } }
+	for name, c := range map[string]struct {
+		two, third func() result
+		away       bool          // the third
+		want       time.Duration // until it is dark; a minute: never
+	}{
+		"all are ill":                  {all(ill), all(ill), false, commonFor},
+		"all stand still":              {all(lost), all(lost), false, commonFor},
+		"one may work for others":      {all(ill), all(lost), true, 0},
+		"one refuses this machine":     {all(ill), all(refused), false, 0},
+		"overload":                     {strained, strained, false, time.Minute},
+		"overload, and one is booting": {strained, all(lost), true, time.Minute},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			p, _ := withClient(t, 3)
+			p.members[2].away.Store(c.away)
+			start := time.Now()
+			for ; time.Since(start) < time.Minute; wait(t.Context(), time.Second) {
+				for i, check := range []func() result{c.two, c.two, c.third} {
+					p.record(t.Context(), p.members[i], check())
+				}
+				if lit, _ := p.outlook(); !lit {
+					break
+				}
+			}
+			if took := time.Since(start); took != c.want {
+				t.Errorf("%s: dark after %v, want %v", name, took, c.want)
+			}
+		})
+	}
+}
