@@ -4,7 +4,7 @@
 // scheduler lead. Probes start every 5 ms, writes every 10 and new connections every
 // 50, from the machines' own network.
 //
-//	go run ./bench/failover [-n 5] [-rounds 2] [-faults kill,freeze,cut,api-kill,api-freeze,etcd-freeze,move,roll] [-systems kuorum,guide,tuned] [-seen FILE]
+//	go run ./bench/failover [-n 5] [-rounds 2] [-faults kill,freeze,cut,api-kill,api-freeze,etcd-freeze,move,roll,burst] [-systems kuorum,guide,tuned] [-seen FILE]
 //
 // Fifty tries take hours. With -seen each is kept in FILE as it ends, and the table is of all
 // that the file has: those of earlier calls count.
@@ -221,6 +221,8 @@ type fault struct {
 	name, text string
 	// orders make it happen to the victim, one after the other.
 	orders func(victim string) [][]string
+	// burst, in place of orders, is for how long a second client asks four times as much as the probes.
+	burst time.Duration
 	// off tells that the machine has to be switched on afterwards.
 	off bool
 	// length is how long to look on with each system, in which it must be over.
@@ -250,10 +252,11 @@ func everyServer(victim string) [][]string {
 }
 
 // moves are of etcd's lead, from each server to the next.
-func moves(string) [][]string {
+func moves(leader string) [][]string {
 	var orders [][]string
+	first := slices.Index(servers(), leader) + 1
 	for i := range 50 {
-		orders = append(orders, []string{"leader", "move", "etcd", servers()[(i+1)%len(servers())]})
+		orders = append(orders, []string{"leader", "move", "etcd", servers()[(first+i)%len(servers())]})
 	}
 	return orders
 }
@@ -269,6 +272,7 @@ func allFaults() []fault {
 		{name: "api-freeze", text: "its API server freezes", orders: once("fault", "pause", "%s/kube-apiserver"), length: func(s system) time.Duration { return cmp.Or(s.slow, 6*time.Second) }},
 		{name: "etcd-freeze", text: "its etcd freezes, and its API server is not ready", orders: once("fault", "pause", "%s/etcd"), length: func(s system) time.Duration { return cmp.Or(s.slow, 10*time.Second) }},
 		{name: "move", text: "etcd's lead is moved 50 times", orders: moves, length: func(system) time.Duration { return 40 * time.Second }},
+		{name: "burst", text: "another client asks too much for 8 s", burst: 8 * time.Second, length: func(system) time.Duration { return 26 * time.Second }},
 		// For kuorum alone: the others' balancers do not start with their machines.
 		{name: "roll", text: "it is rebooted in order, and then the two others", orders: everyServer, length: func(system) time.Duration { return 90 * time.Second }},
 	}

@@ -126,17 +126,10 @@ func (s system) try(ctx context.Context, f fault, config string, every time.Dura
 	if err := idle(ctx, time.Until(s.failed[victim].Add(forgiven))); err != nil {
 		return nil, err
 	}
-	self, err := os.Executable()
+	probes, err := s.probes(ctx, config, every, warmUp+f.length(s))
 	if err != nil {
 		return nil, err
 	}
-	pid, err := os.ReadFile(filepath.Join(labs, s.lab(), "lab.pid")) // its network is the machines' switch
-	if err != nil {
-		return nil, err
-	}
-	probes := exec.CommandContext(ctx, "nsenter", "-t", strings.TrimSpace(string(pid)), "-n", self, "probe",
-		"-kubeconfig", config, "-server", "https://"+s.vip, "-every", every.String(), "-for", (warmUp + f.length(s)).String())
-	probes.Stderr = os.Stderr
 	pipe, err := probes.StdoutPipe()
 	if err != nil {
 		return nil, err
@@ -153,13 +146,14 @@ func (s system) try(ctx context.Context, f fault, config string, every time.Dura
 	<-time.After(warmUp)
 	s.failed[victim] = time.Now()
 	var failed error
-	for _, order := range f.orders(victim) {
-		if raw {
-			fmt.Fprintf(os.Stderr, "%s %s: %.1f s: %v\n", s.name, f.name, time.Since(begun).Seconds(), order)
-		}
-		if _, failed = s.on(ctx, order...); failed != nil {
-			break
-		}
+	if f.burst > 0 {
+		failed = s.overload(ctx, config, every/4, f.burst)
+	} else {
+		failed = s.order(ctx, f.orders(victim), func(order []string) {
+			if raw {
+				fmt.Fprintf(os.Stderr, "%s %s: %.1f s: %v\n", s.name, f.name, time.Since(begun).Seconds(), order)
+			}
+		})
 	}
 	var traces map[string]trace
 	unread := json.NewDecoder(out).Decode(&traces)
@@ -170,6 +164,42 @@ func (s system) try(ctx context.Context, f fault, config string, every time.Dura
 		return nil, failed
 	}
 	return traces, s.mend(ctx, f, victim)
+}
+
+// probes is this program as a prober, in the machines' network.
+func (s system) probes(ctx context.Context, config string, every, length time.Duration) (*exec.Cmd, error) {
+	self, err := os.Executable()
+	if err != nil {
+		return nil, err
+	}
+	pid, err := os.ReadFile(filepath.Join(labs, s.lab(), "lab.pid")) // its network is the machines' switch
+	if err != nil {
+		return nil, err
+	}
+	cmd := exec.CommandContext(ctx, "nsenter", "-t", strings.TrimSpace(string(pid)), "-n", self, "probe",
+		"-kubeconfig", config, "-server", "https://"+s.vip, "-every", every.String(), "-for", length.String())
+	cmd.Stderr = os.Stderr
+	return cmd, nil
+}
+
+// overload is a second prober. What it sees does not count.
+func (s system) overload(ctx context.Context, config string, every, length time.Duration) error {
+	second, err := s.probes(ctx, config, every, length)
+	if err != nil {
+		return err
+	}
+	return second.Run()
+}
+
+// order gives one after the other, until one fails.
+func (s system) order(ctx context.Context, orders [][]string, tell func([]string)) error {
+	for _, order := range orders {
+		tell(order)
+		if _, err := s.on(ctx, order...); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // mend makes the lab whole again.
