@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"log/slog"
 	"maps"
 	"net/http"
 	"net/netip"
@@ -201,19 +202,19 @@ func (a *Agent) shedLead(ctx context.Context) {
 		Port: component.PortEtcdPeer, Patience: time.Duration(a.member.timers.ElectionTimeout) / 2, Log: a.options.Log,
 		Others: func() []netip.Addr { return a.others(a.spec.Load().EtcdNodes()) },
 		Flaps: func(ctx context.Context, reached []netip.Addr) {
-			a.yieldEtcd(ctx, reached, "the link of "+a.machine.Node.Name+" comes and goes")
+			a.yieldEtcd(ctx, slog.LevelWarn, reached, "the link of "+a.machine.Node.Name+" comes and goes")
 		},
 	}
 	w.Run(ctx)
 }
 
-// yieldEtcd gives the lead of etcd, if it is here, to a voter at one of these addresses; why is written down.
-func (a *Agent) yieldEtcd(ctx context.Context, heirs []netip.Addr, why string) {
+// yieldEtcd gives the lead of etcd, if it is here, to a voter at one of these addresses; why is written down, and logged at that level.
+func (a *Agent) yieldEtcd(ctx context.Context, level slog.Level, heirs []netip.Addr, why string) {
 	limited, cancel := context.WithTimeout(ctx, 2*probeTime)
 	defer cancel()
 	heir, term, err := a.member.etcd.Yield(limited, heirs)
 	if err == nil && heir != "" {
-		a.options.Log.Info("the lead of etcd was handed over", "to", heir, "reason", why)
+		a.options.Log.Log(ctx, level, "the lead of etcd was handed over", "to", heir, "reason", why)
 		err = a.book.Explain(history.Sight{What: history.Etcd, Holder: heir, Term: term, From: a.machine.Node.Name}, "handed over, since "+why)
 	}
 	if err != nil {
@@ -227,7 +228,7 @@ func (a *Agent) bequeath(processes []supervise.Process) []supervise.Process {
 		if p.Name == "etcd" && a.member != nil {
 			processes[i].Ending = func(ctx context.Context) {
 				if heirs := a.followers(ctx); len(heirs) > 0 {
-					a.yieldEtcd(ctx, heirs, "the member of "+a.machine.Node.Name+" stops")
+					a.yieldEtcd(ctx, slog.LevelInfo, heirs, "the member of "+a.machine.Node.Name+" stops")
 				}
 			}
 		}
