@@ -73,6 +73,10 @@ func TestEtcdNodes(t *testing.T) {
 	w, end := l.underWrites(t, "apart")
 	w.patience = 12 * time.Second // API servers send every third write to the one that vanishes, for 10 s (ADR 0019)
 	t.Run("the leader's machine is off", func(t *testing.T) { l.losesEtcdLeader(t, w) })
+	t.Run("the leader's machine is rebooted", func(t *testing.T) {
+		l.inLull(t, "lab", "reboot", l.etcd(t).Leader)
+		l.awaitVoters(t, all...)
+	})
 	t.Run("another takes the place of one", l.replacesEtcdNode)
 	t.Run("servers come and go", func(t *testing.T) {
 		l.run(t, "lab", "add")
@@ -120,8 +124,19 @@ func (l *lab) losesEtcdLeader(t *testing.T, w *writer) {
 	l.run(t, "lab", "start", "cp2")
 }
 
+// inLull runs a command that has the lead of etcd handed over.
+func (l *lab) inLull(t *testing.T, command ...string) {
+	t.Helper()
+	lulls := l.lulls(t)
+	l.run(t, command...)
+	if l.lulls(t) == lulls {
+		t.Errorf("%v: etcd has handed over in no lull", command)
+	}
+}
+
 func (l *lab) replacesEtcdNode(t *testing.T) {
-	l.run(t, "lab", "remove", "e3")
+	l.run(t, "leader", "move", "etcd", "e3")
+	l.inLull(t, "lab", "remove", "e3")
 	l.awaitVoters(t, "e1", "e2")
 	l.run(t, "lab", "add", "--role", "etcd") // takes the free name
 	l.awaitVoters(t, "e1", "e2", "e3")

@@ -328,10 +328,10 @@ func TestStoppedServerHandsOver(t *testing.T) {
 	}
 }
 
-// lulls is how many the balancers of three servers have had, together.
+// lulls is how many the balancers of two servers have had, together: every lab that is asked has these.
 func (l *lab) lulls(t *testing.T) (n int) {
 	t.Helper()
-	for _, server := range []string{"cp1", "cp2", "cp3"} {
+	for _, server := range []string{"cp1", "cp2"} {
 		n += strings.Count(l.run(t, "logs", server, "endpoint"), "a lull begins")
 	}
 	return n
