@@ -134,7 +134,7 @@ type probe struct {
 	// spoke is when the backend last said something to a client. One that has more to do than it can
 	// lets a ping wait behind all of that, and a frozen one says nothing to anybody.
 	spoke func() time.Time
-	// shown is when it has shown in the present check that it lives; zero: it has not.
+	// shown is when the present check came to ask for readiness, after a ping or a handshake; zero: it has not.
 	shown time.Time
 }
 
@@ -226,7 +226,6 @@ func (p *probe) ping(ctx context.Context) error {
 		}()
 		p.raw, p.conn = nil, nil
 	case err == nil:
-		p.shown = time.Now()
 		p.away.Store(false)
 		return nil
 	case !errors.Is(asking.Err(), context.DeadlineExceeded):
@@ -312,7 +311,7 @@ func (p *probe) ask(ctx context.Context) (verdict, error) {
 	if v, err := p.connect(ctx); err != nil {
 		return v, err
 	}
-	p.shown = cmp.Or(p.shown, time.Now())
+	p.shown = time.Now()
 	v, err := p.exchange(ctx)
 	if v == silent {
 		p.close()

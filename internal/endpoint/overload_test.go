@@ -78,6 +78,24 @@ func TestProbeTellsOverloadedFromHanging(t *testing.T) {
 	}
 }
 
+// As a whole balancer sees it: a server answers no check, and its client all the time.
+func TestOverloadedServerDrains(t *testing.T) {
+	b, servers := three(t, func(cfg *Config) { cfg.Timeout = cluster.Duration(500 * time.Millisecond) })
+	b.connectMany(3)
+	p := b.core.pool
+	p.pace.note(time.Second, time.Now()) // this test may be without a processor for a moment
+	servers[1].freeze()
+	eventually(t, "it is slow, and has its client", func() bool {
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		m := p.members[1]
+		for l := range m.links {
+			l.talk.backend().says()
+		}
+		return m.state == Draining && len(m.links) == 1 && !m.strained.IsZero()
+	})
+}
+
 // TestWhoIsDownAndKeepsClients: beside what TestWhenConnectionsAreCut has.
 func TestWhoIsDownAndKeepsClients(t *testing.T) {
 	for name, c := range map[string]struct {
