@@ -34,13 +34,24 @@ func prepare(m component.Machine) error {
 		return err
 	}
 	return errors.Join(
-		servePods(m),
+		servePods(m), probeEtcd(m),
 		link(m.Kuorum, filepath.Join(component.PluginDir, component.PolicyPlugin)),
 		// Where the books look for them.
 		link(filepath.Join(component.EtcDir, "pki"), "/etc/kubernetes/pki"),
 		link(filepath.Join(component.EtcDir, "admin.conf"), "/etc/kubernetes/admin.conf"),
 		os.MkdirAll("/var/lib/kubelet", 0o700), link(filepath.Join(component.EtcDir, "components/kubelet.yaml"), "/var/lib/kubelet/config.yaml"),
 	)
+}
+
+// probeEtcd has the kernel find out within seconds, and not after two hours, that idle connections with an etcd on another
+// machine are dead. An API server has some sixty with each member, leaves them to the kernel's defaults, and fails a write
+// on each that has outlived that machine's power. Connections of other programs are given up after ten minutes of silence.
+func probeEtcd(m component.Machine) error {
+	if m.Node.Role != cluster.RoleServer || m.Spec.HasMember(m.Node) {
+		return nil
+	}
+	const keepalive = "net/ipv4/tcp_keepalive_"
+	return errors.Join(host.Sysctl(keepalive+"probes", "120"), host.Sysctl(keepalive+"intvl", "5"), host.Sysctl(keepalive+"time", "10"))
 }
 
 // servePods has the kernel pass pods' packets on, and take their questions to the DNS.
