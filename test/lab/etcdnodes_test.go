@@ -146,9 +146,9 @@ func (l *lab) losesEtcdLeader(t *testing.T, w *writer) {
 // inLull runs a command that has the lead of etcd handed over.
 func (l *lab) inLull(t *testing.T, command ...string) {
 	t.Helper()
-	lulls := l.lulls(t)
+	lulls := l.lulls(t, "cp1", "cp2")
 	l.run(t, command...)
-	if l.lulls(t) == lulls {
+	if l.lulls(t, "cp1", "cp2") == lulls {
 		t.Errorf("%v: etcd has handed over in no lull", command)
 	}
 }

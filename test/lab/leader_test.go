@@ -244,10 +244,10 @@ func TestLeaderMove(t *testing.T) {
 			if now := l.leads(t)[what]; now.Leader != before.Leader || !strings.Contains(steps, "1. ") || !strings.Contains(steps, to) {
 				t.Errorf("the dry run printed\n%s\nand %+v became %+v", steps, before, now)
 			}
-			lulls, began := l.lulls(t), time.Now()
+			lulls, began := l.lulls(t, "cp1", "cp2", "cp3"), time.Now()
 			l.run(t, "leader", "move", what, to)
 			t.Logf("moved within %v", time.Since(began).Round(time.Millisecond))
-			if n := l.lulls(t) - lulls; (n > 0) != (what == "etcd") {
+			if n := l.lulls(t, "cp1", "cp2", "cp3") - lulls; (n > 0) != (what == "etcd") {
 				t.Errorf("balancers have had %d lulls", n)
 			}
 			now := l.leads(t)[what]
@@ -309,7 +309,7 @@ func TestStoppedServerHandsOver(t *testing.T) {
 		l.run(t, "lab", "start", leader)
 		l.awaitReady(t)
 	})
-	lulls := l.lulls(t)
+	lulls := l.lulls(t, "cp1", "cp2", "cp3")
 	l.run(t, "lab", "stop", leader)
 	for program, h := range all {
 		eventually(t, followed, func() error {
@@ -323,15 +323,15 @@ func TestStoppedServerHandsOver(t *testing.T) {
 	if now := l.leads(t)["etcd"].Leader; now == leader || now == "" {
 		t.Errorf("etcd is led by %q", now)
 	}
-	if l.lulls(t) == lulls {
+	if l.lulls(t, "cp1", "cp2", "cp3") == lulls {
 		t.Errorf("etcd has handed over in no lull:\n%s", l.run(t, "logs", leader, "agent", "--tail", "20"))
 	}
 }
 
-// lulls is how many the balancers of two servers have had, together: every lab that is asked has these.
-func (l *lab) lulls(t *testing.T) (n int) {
+// lulls is how many the balancers of these servers have had, together.
+func (l *lab) lulls(t *testing.T, servers ...string) (n int) {
 	t.Helper()
-	for _, server := range []string{"cp1", "cp2"} {
+	for _, server := range servers {
 		n += strings.Count(l.run(t, "logs", server, "endpoint"), "a lull begins")
 	}
 	return n
