@@ -281,6 +281,7 @@ func (p *pool) leftBehind(m *member, now time.Time) []*link {
 
 // strainedFor is how long clients bear a server that is ill while processors are short: on some machines they always are.
 // With illFor, and a check, it is less than upstream's leaders have to renew their leases, 10 s: who loses his ends.
+// For as long a backend counts as strained after a check has found it so.
 const strainedFor = 5 * time.Second
 
 // unsteadyFor is how long a backend is passed over that has gone down twice in that time: it

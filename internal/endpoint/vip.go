@@ -18,7 +18,7 @@ import (
 	"kuorum/internal/vrrp"
 )
 
-// darkness is how long no API server must be reachable from here before the
+// darkness is how long the outlook must not be lit (see pool.outlook) before the
 // address should be elsewhere: another balancer would have to move all clients.
 const darkness = 500 * time.Millisecond
 

@@ -45,7 +45,7 @@ func prepare(m component.Machine) error {
 
 // probeEtcd has the kernel find out within seconds, and not after two hours, that idle connections with an etcd on another
 // machine are dead. An API server has some sixty with each member, leaves them to the kernel's defaults, and fails a write
-// on each that has outlived that machine's power. Connections of other programs are given up after ten minutes of silence.
+// on each that has outlived that machine's power. Other programs that use the defaults give up a peer that answers no probe for ten minutes.
 func probeEtcd(m component.Machine) error {
 	if m.Node.Role != cluster.RoleServer || m.Spec.HasMember(m.Node) {
 		return nil
