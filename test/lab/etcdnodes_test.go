@@ -97,31 +97,30 @@ func (w *writer) goesOn(t *testing.T) {
 	eventually(t, 15*time.Second, func() error { return atLeast(w, have+10) })
 }
 
-// etcdConnections are the own ends of those that a machine has with the member of an etcd node.
-func (l *lab) etcdConnections(t *testing.T, machine, node string) []string {
+// connectionsAreKnown tells whether an etcd node knows of all connections that cp1 has with its member. Both ends are
+// asked: that a port is the same as before a power cut proves nothing, since the kernel hands out runs of them again.
+func (l *lab) connectionsAreKnown(t *testing.T, node string) error {
 	t.Helper()
 	member := "198.18.0.5" + strings.TrimPrefix(node, "e") + ":2379"
-	return strings.Fields(l.on(t, machine, "sh", "-c", "ss -Htn state established dst "+member+" | awk '{print $3}'"))
+	has := strings.Fields(l.on(t, "cp1", "sh", "-c", "ss -Htn state established dst "+member+" | awk '{print $3}'"))
+	known := strings.Fields(l.on(t, node, "sh", "-c", "ss -Htn state established src "+member+" | awk '{print $4}'"))
+	if len(has) == 0 {
+		return fmt.Errorf("cp1 has no connection with %s", node)
+	}
+	if dead := slices.DeleteFunc(has, func(c string) bool { return slices.Contains(known, c) }); len(dead) > 0 {
+		return fmt.Errorf("%s knows nothing of these connections of cp1: %v", node, dead)
+	}
+	return nil
 }
 
 func (l *lab) losesEtcdLeader(t *testing.T, w *writer) {
 	leader := l.etcd(t).Leader
-	before := l.etcdConnections(t, "cp1", leader)
-	if len(before) == 0 {
-		t.Fatalf("cp1 has no connection with %s", leader)
-	}
 	l.run(t, "lab", "stop", "--power", leader)
 	t.Cleanup(func() {
 		l.run(t, "lab", "start", leader)
 		l.awaitVoters(t, "e1", "e2", "e3")
-		// An API server has one for each kind of object, and each would fail the next write of that kind.
-		patiently(t, 20*time.Second, func() error {
-			stale := slices.DeleteFunc(l.etcdConnections(t, "cp1", leader), func(c string) bool { return !slices.Contains(before, c) })
-			if len(stale) > 0 {
-				return fmt.Errorf("cp1 has %d connections that %s knows nothing of", len(stale), leader)
-			}
-			return nil
-		})
+		// An API server has one for each kind of object, and each dead one would fail the next write of that kind.
+		patiently(t, 20*time.Second, func() error { return l.connectionsAreKnown(t, leader) })
 	})
 	l.awaitEtcd(t, "degraded")
 	w.goesOn(t)
