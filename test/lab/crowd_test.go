@@ -1,0 +1,154 @@
+//go:build lab
+
+package lab_test
+
+import (
+	"bufio"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+)
+
+// TestHalfOpenConnections: ten thousand clients that connect to the virtual IP and say
+// nothing, and hundreds that say a byte now and then, are no trouble for others.
+func TestHalfOpenConnections(t *testing.T) {
+	const mute, slow = 10_000, 500
+	l := threeServers(t)
+	l.awaitReady(t)
+	holder := l.holder(t, "cp1", "cp2", "cp3")
+	w, end := l.underWrites(t, "half-open")
+	var leave func()
+	stand := func() (all bool) {
+		leave = l.crowd(t, virtualIP+":6443", mute, slow)
+		resident := l.memory(t, holder, "endpoint")
+		open := strings.Count(l.on(t, holder, "ss", "-Htn", "state", "established", "sport", "=", ":6443"), "\n")
+		t.Logf("the balancer takes %d MiB with %d connections", resident>>20, open)
+		if resident > 256<<20 {
+			t.Error("that is too much")
+		}
+		return open >= mute/2 // on a slow computer the first have been turned away before the last are there
+	}
+	// Three servers and the crowd share two processors: the address may move for want
+	// of them, and that ends all connections with it.
+	for tries := 3; !stand(); tries-- {
+		if tries == 1 {
+			t.Fatal("they are too few")
+		}
+		leave()
+		holder = l.holder(t, "cp1", "cp2", "cp3")
+	}
+	have := w.count()
+	for range 10 {
+		eventually(t, 10*time.Second, func() error { return l.ask(t, others(holder)[0]) }) // the address may move meanwhile, too
+	}
+	eventually(t, 5*time.Second, func() error { return atLeast(w, have+10) })
+	leave()
+	end()
+}
+
+// crowd connects so many clients that say nothing, and so many that say a byte each
+// second, from the network of the lab's switch. They are another process, see beCrowd.
+func (l *lab) crowd(t *testing.T, address string, mute, slow int) (leave func()) {
+	t.Helper()
+	pid, err := os.ReadFile(filepath.Join(tests.dir, "labs", l.name, "lab.pid"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	self, err := os.Executable()
+	if err != nil {
+		t.Fatal(err)
+	}
+	cmd := exec.CommandContext(t.Context(), "nsenter", "-t", strings.TrimSpace(string(pid)), "-n", self)
+	cmd.Env = append(os.Environ(), fmt.Sprintf("%s=%s %d %d", crowdVariable, address, mute, slow))
+	cmd.Stderr = t.Output()
+	stay, err := cmd.StdinPipe()
+	if err != nil {
+		t.Fatal(err)
+	}
+	words, err := cmd.StdoutPipe()
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := cmd.Start(); err != nil {
+		t.Fatal(err)
+	}
+	leave = sync.OnceFunc(func() {
+		_ = stay.Close()
+		if err := cmd.Wait(); err != nil {
+			t.Errorf("the crowd: %v", err)
+		}
+	})
+	t.Cleanup(leave)
+	if word, err := bufio.NewReader(words).ReadString('\n'); word != "here\n" {
+		t.Fatalf("the crowd says %q, %v", word, err)
+	}
+	return leave
+}
+
+// crowdVariable has a test binary be the crowd.
+const crowdVariable = "KUORUM_TEST_CROWD"
+
+// beCrowd connects, says so, and stays until stdin ends. The slow ones begin a TLS
+// handshake that they never end.
+func beCrowd(order string) error {
+	var address string
+	var mute, slow int
+	if _, err := fmt.Sscan(order, &address, &mute, &slow); err != nil {
+		return err
+	}
+	var conns []net.Conn
+	// A third of a millisecond each: all come within the time for which the balancer lets
+	// them be silent, and the lab's machines have a part of the two processors meanwhile.
+	pace := time.NewTicker(300 * time.Microsecond)
+	defer pace.Stop()
+	for range mute + slow {
+		<-pace.C
+		conn, err := net.DialTimeout("tcp", address, 5*time.Second)
+		if err != nil {
+			return err
+		}
+		// They leave without a trace: the next crowd may have the same ports.
+		if err := conn.(*net.TCPConn).SetLinger(0); err != nil {
+			return err
+		}
+		conns = append(conns, conn)
+	}
+	gone := make(chan struct{})
+	go func() {
+		defer close(gone)
+		_, _ = io.Copy(io.Discard, os.Stdin)
+	}()
+	if _, err := os.Stdout.WriteString("here\n"); err != nil {
+		return err
+	}
+	tick := time.NewTicker(time.Second)
+	defer tick.Stop()
+	for hello := []byte{22, 3, 1, 2, 0, 1, 0, 1, 252, 3, 3, 0, 0, 0, 0, 0}; ; hello = hello[min(1, len(hello)-1):] {
+		for _, conn := range conns[:slow] {
+			_, _ = conn.Write(hello[:1]) // it may have been closed
+		}
+		select {
+		case <-gone:
+			return nil
+		case <-tick.C:
+		}
+	}
+}
+
+// memory is what a component of a machine has resident, in bytes.
+func (l *lab) memory(t *testing.T, machine, component string) int64 {
+	t.Helper()
+	text := l.on(t, machine, "cat", fmt.Sprintf("/proc/%d/statm", l.pids(t, machine)[component]))
+	var size, resident int64
+	if _, err := fmt.Sscan(text, &size, &resident); err != nil {
+		t.Fatal(err)
+	}
+	return resident * int64(os.Getpagesize())
+}
