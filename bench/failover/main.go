@@ -271,9 +271,9 @@ func allFaults() []fault {
 		{name: "api-kill", text: "its API server is killed", orders: once("fault", "kill", "%s/kube-apiserver"), length: func(s system) time.Duration { return cmp.Or(s.slow/2, 6*time.Second) }},
 		{name: "api-freeze", text: "its API server freezes", orders: once("fault", "pause", "%s/kube-apiserver"), length: func(s system) time.Duration { return cmp.Or(s.slow, 6*time.Second) }},
 		{name: "etcd-freeze", text: "its etcd freezes, and its API server is not ready", orders: once("fault", "pause", "%s/etcd"), length: func(s system) time.Duration { return cmp.Or(s.slow, 10*time.Second) }},
-		{name: "move", text: "etcd's lead is moved 50 times", orders: moves, length: func(system) time.Duration { return 40 * time.Second }},
+		{name: "move", text: "etcd's lead is moved 50 times", orders: moves, length: func(system) time.Duration { return 55 * time.Second }},
 		{name: "burst", text: "another client asks too much for 8 s", burst: 8 * time.Second, length: func(system) time.Duration { return 26 * time.Second }},
 		// For kuorum alone: the others' balancers do not start with their machines.
-		{name: "roll", text: "it is rebooted in order, and then the two others", orders: everyServer, length: func(system) time.Duration { return 90 * time.Second }},
+		{name: "roll", text: "it is rebooted in order, and then the two others", orders: everyServer, length: func(system) time.Duration { return 110 * time.Second }},
 	}
 }
