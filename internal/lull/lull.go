@@ -21,10 +21,12 @@ const (
 	length = 90 * time.Millisecond
 	// ebb is the time that requests get to reach etcd's leader, when they have passed a balancer just before.
 	ebb = 40 * time.Millisecond
-	// stragglers is how long other balancers are waited for once the lull of one has begun. The
-	// rest of it, after this and ebb, is for the handover.
+	// stragglers is by how much the lulls of balancers may begin apart. The
+	// rest of one, after this and ebb, is for the handover.
 	stragglers = 20 * time.Millisecond
-	// patience is how long the first one is waited for.
+	// latecomers is how long others are waited for at first, when one has answered: a busy agent may have to shake hands.
+	latecomers = 200 * time.Millisecond
+	// patience is for all of the asking.
 	patience = 500 * time.Millisecond
 )
 
@@ -55,29 +57,47 @@ func (g *Gate) Pass() {
 }
 
 // Await has a lull begin at the balancers that carry the cluster's virtual IP, and returns when etcd's lead should be handed over: 40 to
-// 60 ms after the first has begun. Where none does, or there are none, it returns at once or after half a second, and the handover
+// 60 ms after the first has begun. If one is late for that, all that have answered are asked once more: the busiest, whose lull counts
+// most, is the likeliest to be. Where none answers, or there are none, it returns at once or after half a second, and the handover
 // is as etcd's own. begin must end with its context; it is called for all servers at a time, and not waited for beyond that.
 func Await(ctx context.Context, spec *cluster.Spec, begin func(context.Context, cluster.Node) error) {
 	if !spec.ServersHoldVIP() {
 		return
 	}
-	asking, enough := context.WithTimeout(ctx, patience)
-	defer enough()
-	var begun atomic.Bool
-	var all sync.WaitGroup
-	for _, n := range spec.Servers() {
-		all.Go(func() {
-			if begin(asking, n) == nil && !begun.Swap(true) {
-				time.AfterFunc(stragglers, enough)
-			}
-		})
+	asking, cancel := context.WithTimeout(ctx, patience)
+	defer cancel()
+	begun, first := ask(asking, spec.Servers(), begin, latecomers)
+	if time.Since(first) > stragglers {
+		begun, _ = ask(asking, begun, begin, stragglers)
 	}
-	all.Wait()
-	if !begun.Load() {
+	if len(begun) == 0 {
 		return
 	}
 	select {
 	case <-ctx.Done():
 	case <-time.After(ebb):
 	}
+}
+
+// ask returns the servers whose lull has begun, within that time after the first, and when that one's did.
+func ask(ctx context.Context, servers []cluster.Node, begin func(context.Context, cluster.Node) error, within time.Duration) (begun []cluster.Node, first time.Time) {
+	ctx, enough := context.WithCancel(ctx)
+	defer enough()
+	var mu sync.Mutex
+	var all sync.WaitGroup
+	for _, n := range servers {
+		all.Go(func() {
+			if begin(ctx, n) != nil {
+				return
+			}
+			mu.Lock()
+			defer mu.Unlock()
+			if begun = append(begun, n); len(begun) == 1 {
+				first = time.Now()
+				time.AfterFunc(within, enough)
+			}
+		})
+	}
+	all.Wait()
+	return begun, first
 }

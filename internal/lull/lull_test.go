@@ -3,6 +3,7 @@ package lull
 import (
 	"context"
 	"errors"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -38,18 +39,22 @@ func TestGate(t *testing.T) {
 
 func TestAwait(t *testing.T) {
 	const ms, silent, refuses = time.Millisecond, time.Hour, -1
+	type answers [3][2]time.Duration // of the servers, the first time that each is asked and the second
 	for name, tc := range map[string]struct {
 		endpoint cluster.EndpointType
-		answers  [3]time.Duration // of the servers
+		answers  answers
 		want     time.Duration
+		lulls    int // that go on at the end
 	}{
-		"all answer":           {cluster.EndpointVIP, [3]time.Duration{ms, 5 * ms, 3 * ms}, 5*ms + ebb},
-		"all are slow":         {cluster.EndpointVIP, [3]time.Duration{300 * ms, 305 * ms, 301 * ms}, 305*ms + ebb},
-		"one is off":           {cluster.EndpointVIP, [3]time.Duration{silent, 5 * ms, 3 * ms}, 3*ms + stragglers + ebb},
-		"one refuses at once":  {cluster.EndpointVIP, [3]time.Duration{refuses, 50 * ms, 50 * ms}, 50*ms + ebb},
-		"all refuse":           {cluster.EndpointVIP, [3]time.Duration{refuses, refuses, refuses}, 0},
-		"all are off":          {cluster.EndpointVIP, [3]time.Duration{silent, silent, silent}, patience},
-		"balancers are others": {cluster.EndpointHAProxy, [3]time.Duration{ms, ms, ms}, 0},
+		"all answer":           {cluster.EndpointVIP, answers{{ms}, {5 * ms}, {3 * ms}}, 5*ms + ebb, 3},
+		"all are slow":         {cluster.EndpointVIP, answers{{300 * ms}, {305 * ms}, {301 * ms}}, 305*ms + ebb, 3},
+		"one is late at first": {cluster.EndpointVIP, answers{{120 * ms, 2 * ms}, {ms, ms}, {ms, ms}}, 122*ms + ebb, 3},
+		"one is always late":   {cluster.EndpointVIP, answers{{150 * ms, 150 * ms}, {ms, ms}, {ms, ms}}, 151*ms + stragglers + ebb, 3},
+		"one is off":           {cluster.EndpointVIP, answers{{silent, silent}, {5 * ms, ms}, {3 * ms, ms}}, 4*ms + latecomers + ebb, 2},
+		"one refuses at once":  {cluster.EndpointVIP, answers{{refuses}, {50 * ms}, {50 * ms}}, 50*ms + ebb, 2},
+		"all refuse":           {cluster.EndpointVIP, answers{{refuses}, {refuses}, {refuses}}, 0, 0},
+		"all are off":          {cluster.EndpointVIP, answers{{silent}, {silent}, {silent}}, patience, 0},
+		"balancers are others": {cluster.EndpointHAProxy, answers{{ms}, {ms}, {ms}}, 0, 0},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -58,22 +63,38 @@ func TestAwait(t *testing.T) {
 					t.Fatal(err)
 				}
 				spec.Spec.Endpoint.Type = tc.endpoint
-				answers := map[string]time.Duration{"cp1": tc.answers[0], "cp2": tc.answers[1], "cp3": tc.answers[2]}
+				var asked [3]int
+				var gates [3]Gate
 				begun := time.Now()
 				Await(t.Context(), spec, func(ctx context.Context, n cluster.Node) error {
-					if answers[n.Name] == refuses {
+					i := slices.Index([]string{"cp1", "cp2", "cp3"}, n.Name)
+					takes := tc.answers[i][asked[i]]
+					if asked[i]++; takes == refuses {
 						return errors.New("no")
 					}
 					select {
 					case <-ctx.Done():
-					case <-time.After(answers[n.Name]):
+					case <-time.After(takes):
+						gates[i].Begin()
 					}
 					return ctx.Err()
 				})
 				if took := time.Since(begun); took != tc.want {
 					t.Errorf("it took %v, want %v", took, tc.want)
 				}
+				if got := shut(gates[:]); got != tc.lulls {
+					t.Errorf("%d balancers are in a lull, want %d", got, tc.lulls)
+				}
 			})
 		})
 	}
+}
+
+func shut(gates []Gate) (n int) {
+	for i := range gates {
+		if gates[i].over.Load() != nil {
+			n++
+		}
+	}
+	return n
 }
