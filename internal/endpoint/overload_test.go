@@ -140,7 +140,7 @@ func TestOverloadIsNotPassedOn(t *testing.T) {
 		otherToo bool
 		want     time.Duration
 	}{
-		"the other has been well": {false, time.Second + strainedFor + illFor},
+		"the other has been well": {false, time.Second + borneFor + illFor},
 		"the other had too much":  {true, lately},
 	} {
 		synctest.Test(t, func(t *testing.T) {

@@ -222,7 +222,7 @@ func (p *pool) apply(m *member, r result, now time.Time) []event {
 	m.health = m.next(r.verdict, p.cfg.Fall, p.cfg.Rise, now)
 	m.ailing = m.state == Draining && !m.ill.IsZero()
 	judged := p.moment(now)
-	if (r.strained || m.judged.crowded(judged)) && now.Sub(m.since) < strainedFor {
+	if (r.strained || m.judged.crowded(judged)) && now.Sub(m.since) < borneFor {
 		// Every server says then at times that its etcd does not answer, and clients would be sent
 		// from one to the next. It counts from when there are processors again.
 		m.ill = time.Time{}
@@ -279,9 +279,11 @@ func (p *pool) leftBehind(m *member, now time.Time) []*link {
 	return paused
 }
 
-// strainedFor is how long clients bear a server that is ill while processors are short: on some machines they always are.
+// borneFor is how long clients bear a server that is ill while processors are short: on some machines they always are.
 // With illFor, and a check, it is less than upstream's leaders have to renew their leases, 10 s: who loses his ends.
-// For as long a backend counts as strained after a check has found it so.
+const borneFor = 5 * time.Second
+
+// strainedFor is how long a backend counts as strained after a check has found it so.
 const strainedFor = 5 * time.Second
 
 // unsteadyFor is how long a backend is passed over that has gone down twice in that time: it

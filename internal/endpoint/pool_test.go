@@ -379,7 +379,7 @@ func TestWhenConnectionsAreCut(t *testing.T) {
 // While all processors are taken a server may say that its etcd does not answer, and keeps
 // its clients: they would be sent from one to the next. But not for ever.
 func TestClientsStayWhileAllAreBusy(t *testing.T) {
-	for busy, want := range map[time.Duration]time.Duration{4 * time.Second: 4 * time.Second, time.Hour: strainedFor} {
+	for busy, want := range map[time.Duration]time.Duration{4 * time.Second: 4 * time.Second, time.Hour: borneFor} {
 		if cut := cutWhileBusy(t, busy); cut < want+illFor || cut > want+2*illFor {
 			t.Errorf("busy for %v: cut after %v", busy, cut)
 		}
