@@ -21,7 +21,7 @@ import (
 // their user declares. A new package needs a place here.
 var layers = []string{
 	"cluster host nftset step testnet",
-	"pki supervise bundle agent advise datadir ledger lull registry vrrp tickle handover loadbalancer netpolicy sizing survival",
+	"pki supervise bundle agent advise datadir ledger lull parting registry vrrp tickle handover loadbalancer netpolicy sizing survival",
 	"component doctor drawing endpoint etcd fault history keyring kubeapi kubeconfig lesson review",
 	"addresspool apiservice design export lease membership podnet relocation zones",
 	"node lab report",

@@ -14,6 +14,7 @@ import (
 	"kuorum/internal/cluster"
 	"kuorum/internal/keyring"
 	"kuorum/internal/membership"
+	"kuorum/internal/parting"
 	"kuorum/internal/step"
 )
 
@@ -21,8 +22,8 @@ const (
 	// nodePatience is how long a node may take to be well again, with programs
 	// that have all been started anew.
 	nodePatience = 3 * time.Minute
-	// orderPatience bounds the writing of a node's files.
-	orderPatience = 30 * time.Second
+	// orderPatience bounds the writing of a node's files, and the parting from its API server's clients.
+	orderPatience = 30*time.Second + parting.Patient
 )
 
 // caRotation replaces the authorities. It keeps nothing: how far it is, it reads

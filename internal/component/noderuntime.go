@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"kuorum/internal/cluster"
+	"kuorum/internal/parting"
 )
 
 // PauseImage is the sandbox image; it is made from the bundle, never pulled.
@@ -300,8 +301,8 @@ key: %[7]s
 		Env:   append([]string{balancerVersion, "KUORUM_LISTEN=" + m.Node.Address}, vipEnv(m)...),
 		Files: append(files, file),
 		Ready: httpReady(EndpointStatus + "/healthz"),
-		// 3 s for its clients, 0.3 s for their last packets, and two runs of nft.
-		StopTimeout: 8 * time.Second,
+		// After its clients: 0.3 s for their last packets, and two runs of nft.
+		StopTimeout: parting.Longest + 5*time.Second,
 	}
 }
 

@@ -31,8 +31,8 @@ import (
 // is known already. POST takes the VIPClients of another machine.
 //
 // PartPath of the control socket takes POST with the query address=HOST:PORT of a
-// backend that is about to stop: 200 when its clients were sent elsewhere, within some
-// seconds, else the reason as text. A POST to LullPath begins a lull, see package lull.
+// backend that is about to stop: 200 when its clients were sent elsewhere, within
+// parting.Patient, else the reason as text. A POST to LullPath begins a lull, see package lull.
 const (
 	VIPPath     = "/vip"
 	MovePath    = "/vip/move"
@@ -143,7 +143,7 @@ func (c Control) Expect(ctx context.Context, from string) error {
 	return c.post(ctx, ExpectPath+"?from="+from, nil)
 }
 
-// Part is a POST to PartPath: it blocks for some seconds at most, and fails as Move does.
+// Part is a POST to PartPath: it blocks for parting.Patient at most, and fails as Move does.
 func (c Control) Part(ctx context.Context, address string) error {
 	return c.post(ctx, PartPath+"?address="+address, nil)
 }

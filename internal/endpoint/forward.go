@@ -15,6 +15,7 @@ import (
 
 	"kuorum/internal/host"
 	"kuorum/internal/lull"
+	"kuorum/internal/parting"
 )
 
 const (
@@ -205,6 +206,7 @@ func (r *relay) join(ctx context.Context, client, server net.Conn) {
 type talk struct {
 	began           time.Time
 	asked, answered atomic.Int64 // when somebody last said something, in ns after began
+	words           atomic.Int64 // how often the client has
 	long            atomic.Bool  // the backend is saying more than a message
 	gate            *lull.Gate   // that the client's words pass
 }
@@ -247,33 +249,26 @@ func (v voice) saysMuch(dst io.Writer, src io.Reader) error {
 	return err
 }
 
-// pause is for how long nothing has been said since an answer; zero while that is not
-// known, or there is none.
-func (t *talk) pause(backend net.Conn) time.Duration {
-	asked, answered, known := t.spoken(backend)
-	if !known || asked < answered {
-		return 0
-	}
-	return answered
-}
-
-// spoken is how long ago either side last said something, if that is known. While the backend says
-// more than a message the kernel knows when the last bytes came and went.
-func (t *talk) spoken(backend net.Conn) (asked, answered time.Duration, known bool) {
+// silence is how long ago either side last said something, if that is known: not before the first answer. While
+// the backend says more than a message the kernel knows when the last bytes came and went.
+func (t *talk) silence(backend net.Conn) (s parting.Silence, known bool) {
 	last := t.answered.Load()
 	if last == 0 {
-		return 0, 0, false
+		return s, false
 	}
+	now := time.Since(t.began)
+	s.Pace = now / time.Duration(max(1, t.words.Load()))
 	if !t.long.Load() {
-		now := time.Since(t.began)
-		return now - time.Duration(t.asked.Load()), now - time.Duration(last), true
+		s.Client, s.Server = now-time.Duration(t.asked.Load()), now-time.Duration(last)
+		return s, true
 	}
 	tcp, ok := backend.(syscall.Conn)
 	if !ok {
-		return 0, 0, false
+		return s, false
 	}
 	exchange, err := host.LastExchange(tcp)
-	return exchange.Sent, exchange.Received, err == nil
+	s.Client, s.Server = exchange.Sent, exchange.Received
+	return s, err == nil
 }
 
 // pump copies from src until its end and passes the end on. A connection that
@@ -329,6 +324,7 @@ func (r *relay) copyMessage(dst io.Writer, src syscall.RawConn, v voice) (int, e
 	}
 	if v.asks {
 		v.says() // who has begun to ask waits for an answer, also if the other is slow to hear it
+		v.talk.words.Add(1)
 		v.talk.gate.Pass()
 	}
 	n, err := dst.Write(data)

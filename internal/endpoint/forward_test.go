@@ -18,6 +18,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"kuorum/internal/parting"
 )
 
 // forwardTo runs Forward to one address and returns where to connect.
@@ -565,7 +567,12 @@ func TestPauseAfterALongAnswer(t *testing.T) {
 	}()
 	client := dialTCP(t, ln.Addr().String())
 	<-dialled
-	pause := func() time.Duration { return there.talk.pause(there.Conn) }
+	pause := func() time.Duration {
+		if s, known := there.talk.silence(there.Conn); known && s.Suffices(parting.Patient) {
+			return s.Server
+		}
+		return 0
+	}
 	if got := pause(); got != 0 {
 		t.Errorf("nothing was said, and it pauses for %v", got)
 	}
@@ -581,6 +588,9 @@ func TestPauseAfterALongAnswer(t *testing.T) {
 	}
 	if !there.talk.long.Load() {
 		t.Error("the long answer is over")
+	}
+	if s, _ := there.talk.silence(there.Conn); s.Pace > time.Since(there.talk.began)/2 {
+		t.Errorf("it has asked twice, at a pace of %v", s.Pace)
 	}
 	_, _ = io.WriteString(client, "!")
 	eventually(t, "it waits for an answer", func() bool { return pause() == 0 })

@@ -197,8 +197,8 @@ func (m *member) hangs(now time.Time) bool {
 		return false
 	}
 	if m.asker != nil {
-		_, answered, known := m.asker.talk.spoken(m.asker.Conn)
-		if _, there := m.links[m.asker]; !there || !known || now.Add(-answered).After(m.asks) {
+		silence, known := m.asker.talk.silence(m.asker.Conn)
+		if _, there := m.links[m.asker]; !there || !known || now.Add(-silence.Server).After(m.asks) {
 			m.asker = nil
 		}
 	}
@@ -207,8 +207,8 @@ func (m *member) hangs(now time.Time) bool {
 		if looked++; m.asker != nil || looked > earshot {
 			break
 		}
-		asked, answered, known := l.talk.spoken(l.Conn)
-		if at := now.Add(-asked); known && asked < answered && at.After(m.did) {
+		silence, known := l.talk.silence(l.Conn)
+		if at := now.Add(-silence.Client); known && silence.Client < silence.Server && at.After(m.did) {
 			m.asker, m.asks = l, at
 		}
 	}
@@ -278,8 +278,8 @@ func (p *pool) spoke(m *member) time.Time {
 func (m *member) spoke() (last time.Time) {
 	now := time.Now()
 	for l := range m.links {
-		if _, answered, known := l.talk.spoken(l.Conn); known && now.Add(-answered).After(last) {
-			last = now.Add(-answered)
+		if silence, known := l.talk.silence(l.Conn); known && now.Add(-silence.Server).After(last) {
+			last = now.Add(-silence.Server)
 		}
 	}
 	return last

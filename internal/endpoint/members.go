@@ -8,6 +8,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"kuorum/internal/parting"
 )
 
 func newMember(b Backend) *member {
@@ -184,44 +186,34 @@ func (m *member) kickAfter(d time.Duration) {
 	m.again = time.AfterFunc(d, m.ask)
 }
 
-const (
-	// parting is how long a balancer that stops goes on for the connections it has.
-	parting = 3 * time.Second
-	// longPause is how long nothing must have been said on one that is closed at
-	// first; that falls to shortPause. Writes wait for disks, so an answer in pieces may
-	// look like a pause: lastPause, for who has made no other, is better than none.
-	longPause, shortPause, lastPause = time.Second, 20 * time.Millisecond, 2 * time.Millisecond
-	// falling is how long it falls; then it is lastPause.
-	falling = parting - 600*time.Millisecond
-	// partAgain is how often it looks for such.
-	partAgain = 10 * time.Millisecond
-	// finishing is the end of parting, when a balancer that stops takes no more clients.
-	finishing = 300 * time.Millisecond
-)
+// partAgain is how often a parting looks for connections to close.
+const partAgain = 10 * time.Millisecond
 
 // partAll sends all clients elsewhere. Those who have no other balancer come back: they are
 // served until refuse has been called, and then have the answers that they wait for, too.
 func (p *pool) partAll(ctx context.Context, refuse func()) {
-	p.part(ctx, everyMember, 0, parting-finishing)
+	p.part(ctx, everyMember, 0, parting.Left.Over)
 	refuse()
-	p.part(ctx, everyMember, parting-finishing, parting)
+	p.part(ctx, everyMember, parting.Patient, func(left parting.Left, gone time.Duration) bool {
+		return left.All == 0 || gone >= parting.Longest
+	})
 }
 
 // part closes the connections with these backends, each when its client seems to wait
 // for no answer: who connects again is served elsewhere. Those who connect meanwhile
-// are left alone. It goes from one moment of parting to another, and returns how many
-// of the others are left then, or when ctx ends.
-func (p *pool) part(ctx context.Context, with func(*member) bool, from, until time.Duration) (left int) {
+// are left alone. It begins at that moment of a parting, and returns what is left when
+// that is over, or when ctx ends.
+func (p *pool) part(ctx context.Context, with func(*member) bool, from time.Duration, over func(parting.Left, time.Duration) bool) parting.Left {
 	begun := time.Now()
 	tick := time.NewTicker(partAgain)
 	defer tick.Stop()
 	for {
 		gone := from + time.Since(begun)
-		closing, left := p.paused(with, begun, enoughPause(gone))
+		closing, left := p.paused(with, begun, gone)
 		for _, l := range closing {
 			closeAll(l)
 		}
-		if left == 0 || gone >= until {
+		if over(left, gone) {
 			return left
 		}
 		select {
@@ -236,7 +228,7 @@ func everyMember(*member) bool { return true }
 
 // leavingFor is how long a backend that is about to stop gets no new connections, if
 // there is another. It has stopped by then, or will not.
-const leavingFor = 30 * time.Second
+const leavingFor = parting.Patient + 30*time.Second
 
 // partFrom sends the clients of a backend elsewhere that is about to stop. It blocks as
 // part does. The error is that there is no such backend, or no other that works.
@@ -246,9 +238,9 @@ func (p *pool) partFrom(ctx context.Context, address string) error {
 		return err
 	}
 	begun := time.Now()
-	left := p.part(ctx, func(other *member) bool { return other == m }, 0, parting)
+	left := p.part(ctx, func(other *member) bool { return other == m }, 0, parting.Left.Over)
 	p.log.InfoContext(ctx, "a backend is about to stop, its clients were sent elsewhere", "backend", m.Name,
-		"took", time.Since(begun), "connections_left", left)
+		"took", time.Since(begun), "connections_left", left.All)
 	return nil
 }
 
@@ -290,38 +282,36 @@ func (p *pool) shun(machine netip.Addr) {
 	}
 }
 
-// enoughPause is how long a pause must be so long after the parting began.
-func enoughPause(gone time.Duration) time.Duration {
-	if gone >= falling {
-		return lastPause
-	}
-	return max(shortPause, longPause*(falling-gone)/falling)
-}
-
 // paused is member.paused for those backends.
-func (p *pool) paused(with func(*member) bool, begun time.Time, enough time.Duration) (paused []*link, others int) {
+func (p *pool) paused(with func(*member) bool, begun time.Time, gone time.Duration) (paused []*link, left parting.Left) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, m := range p.members {
 		if with(m) {
-			more, rest := m.paused(begun, enough)
-			paused, others = append(paused, more...), others+rest
+			more, rest := m.paused(begun, gone)
+			paused = append(paused, more...)
+			left.All, left.Asking = left.All+rest.All, left.Asking+rest.Asking
 		}
 	}
-	return paused, others
+	return paused, left
 }
 
-// paused lists the connections from before begun on which nothing has been said for
-// that long, and counts the others from before.
-func (m *member) paused(begun time.Time, enough time.Duration) (paused []*link, others int) {
+// paused lists the connections from before begun that may be closed at that moment of a parting, and counts the
+// others from before.
+func (m *member) paused(begun time.Time, gone time.Duration) (paused []*link, left parting.Left) {
 	for l := range m.links {
-		switch {
-		case l.talk.began.After(begun):
-		case l.talk.pause(l.Conn) < enough:
-			others++
-		default:
+		if l.talk.began.After(begun) {
+			continue
+		}
+		silence, known := l.talk.silence(l.Conn)
+		if known && silence.Suffices(gone) {
 			paused = append(paused, l)
+			continue
+		}
+		left.All++
+		if known && silence.Asking() {
+			left.Asking++
 		}
 	}
-	return paused, others
+	return paused, left
 }

@@ -17,6 +17,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"kuorum/internal/cluster"
+	"kuorum/internal/parting"
 )
 
 func (b *balancer) set(local string, servers ...*apiServer) {
@@ -96,7 +97,7 @@ func TestConnectionsToRemovedBackendAreClosedAfterDrainTime(t *testing.T) {
 	on["s2"].awaitClose()
 	// The upper limit is for a noisy machine.
 	if took := time.Since(start); took < drain || took > 10*time.Second {
-		t.Errorf("closed after %v, want %v", took, drain)
+		t.Errorf("over after %v, want %v", took, drain)
 	}
 	b.loggedOnce("closed the connections of a removed backend", "backend=s2", "closed_connections=1")
 	for _, name := range []string{"s1", "s3"} {
@@ -341,53 +342,59 @@ func TestBackendsChangeWhileClientsConnect(t *testing.T) {
 	}
 }
 
-// TestEnoughPause: who asks often gets a moment as well, at the end.
-func TestEnoughPause(t *testing.T) {
-	last := enoughPause(0)
-	if last != longPause {
-		t.Errorf("it begins with %v", last)
-	}
-	for gone := time.Duration(0); gone <= parting; gone += 10 * time.Millisecond {
-		now := enoughPause(gone)
-		if now > last || now < lastPause {
-			t.Fatalf("after %v it is %v, and was %v", gone, now, last)
-		}
-		last = now
-	}
-	if before := enoughPause(falling - 1); last != lastPause || before != shortPause {
-		t.Errorf("it is %v, and ends with %v", before, last)
+// keepsAsking has a client ask for that long, and get an answer to something 2 ms after each question.
+func keepsAsking(ctx context.Context, l *link, length time.Duration) {
+	// every shares no factor with partAgain, which would look at the same moment of it each time.
+	const every = 7 * time.Millisecond
+	for end := time.Now().Add(length); ctx.Err() == nil && time.Now().Before(end); wait(ctx, every-2*time.Millisecond) {
+		l.talk.words.Add(1)
+		l.talk.client().says()
+		wait(ctx, 2*time.Millisecond)
+		l.talk.backend().says()
 	}
 }
 
 // TestPartsInPauses: a client that waits for an answer keeps its connection until it has
-// that, one that has an answer loses it, and nobody has longer than parting.
+// that, one that has an answer loses it, and one that asks all the time is waited for.
 func TestPartsInPauses(t *testing.T) {
-	// every shares no factor with partAgain, which would look at the same moment of it each time.
-	const every = 7 * time.Millisecond
+	const usual, patient = parting.Usual, parting.Patient
 	tests := map[string]struct {
 		talk        func(ctx context.Context, l *link)
-		atLeast, at time.Duration // when it is closed
+		atLeast, at time.Duration // when it is over
+		left        int
 	}{
-		"silent for long":     {func(context.Context, *link) {}, 0, 10 * time.Millisecond},
-		"never answered":      {func(_ context.Context, l *link) { l.talk.answered.Store(0) }, parting, parting + 10*time.Millisecond},
-		"answered last":       {func(_ context.Context, l *link) { l.talk.client().says(); l.talk.backend().says() }, 500 * time.Millisecond, parting / 2},
-		"waits for an answer": {func(_ context.Context, l *link) { l.talk.client().says() }, parting, parting + 10*time.Millisecond},
+		"silent for long":     {func(context.Context, *link) {}, 0, partAgain, 0},
+		"never answered":      {func(_ context.Context, l *link) { l.talk.answered.Store(0) }, usual, usual + partAgain, 1},
+		"answered last":       {func(_ context.Context, l *link) { l.talk.client().says(); l.talk.backend().says() }, 500 * time.Millisecond, time.Second, 0},
+		"waits for an answer": {func(_ context.Context, l *link) { l.talk.client().says() }, usual, usual + partAgain, 1},
 		"gets its answer after a second": {func(ctx context.Context, l *link) {
 			l.talk.client().says()
 			wait(ctx, time.Second)
 			l.talk.backend().says()
-		}, time.Second, 2 * time.Second},
-		"asks often": {func(ctx context.Context, l *link) {
-			for l.talk.client().says(); wait(ctx, 2*time.Millisecond); l.talk.client().says() {
-				l.talk.backend().says()
-				wait(ctx, every-2*time.Millisecond)
+		}, time.Second, 2 * time.Second, 0},
+		"asks often, until it is told to go": {func(ctx context.Context, l *link) { keepsAsking(ctx, l, 8*time.Second) }, 8 * time.Second, 8200 * time.Millisecond, 0},
+		"asks often, and is not heard for a moment": {func(ctx context.Context, l *link) {
+			keepsAsking(ctx, l, 4*time.Second)
+			l.talk.client().says()
+			wait(ctx, 500*time.Millisecond)
+			keepsAsking(ctx, l, time.Second)
+		}, 5500 * time.Millisecond, 5700 * time.Millisecond, 0},
+		"has always asked often, and may ask no more for a moment": {func(ctx context.Context, l *link) {
+			l.talk.words.Store(6000)
+			keepsAsking(ctx, l, 4*time.Second)
+			wait(ctx, 500*time.Millisecond)
+			keepsAsking(ctx, l, time.Second)
+		}, 6400 * time.Millisecond, 6600 * time.Millisecond, 0},
+		"asks, and is never answered again": {func(ctx context.Context, l *link) {
+			for l.talk.client().says(); wait(ctx, 7*time.Millisecond); {
+				l.talk.client().says()
 			}
-		}, parting / 2, parting - 10*time.Millisecond},
+		}, patient, patient + partAgain, 1},
 		"says much": {func(ctx context.Context, l *link) {
 			l.talk.long.Store(true)
 			defer l.talk.long.Store(false)
-			wait(ctx, 10*parting)
-		}, parting, parting + 10*time.Millisecond},
+			wait(ctx, time.Hour)
+		}, usual, usual + partAgain, 1},
 	}
 	for name, tt := range tests {
 		t.Run(name, func(t *testing.T) {
@@ -405,12 +412,12 @@ func TestPartsInPauses(t *testing.T) {
 				talking.Go(func() { tt.talk(ctx, l) })
 				synctest.Wait()
 				begun := time.Now()
-				p.part(t.Context(), everyMember, 0, parting)
-				if left := p.connections()[0]; (left > 0) != (tt.atLeast >= parting) {
+				p.part(t.Context(), everyMember, 0, parting.Left.Over)
+				if left := p.connections()[0]; left != tt.left {
 					t.Errorf("%d connections are left", left)
 				}
 				if took := time.Since(begun); took < tt.atLeast || took > tt.at {
-					t.Errorf("closed after %v, want %v to %v", took, tt.atLeast, tt.at)
+					t.Errorf("over after %v, want %v to %v", took, tt.atLeast, tt.at)
 				}
 				cancel()
 				talking.Wait()
@@ -418,6 +425,29 @@ func TestPartsInPauses(t *testing.T) {
 			})
 		})
 	}
+}
+
+// TestPartsFromWhoIsNeverToldToGo: a client of HTTP/1.1 gets no GOAWAY. A balancer that stops closes its
+// connection in the end, between an answer and the next question.
+func TestPartsFromWhoIsNeverToldToGo(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := fakePool(1, accept)
+		conn, err := p.connect(t.Context())
+		if err != nil {
+			t.Fatal(err)
+		}
+		ctx, cancel := context.WithCancel(t.Context())
+		var talking sync.WaitGroup
+		defer talking.Wait()
+		defer cancel()
+		talking.Go(func() { keepsAsking(ctx, conn.(*link), time.Hour) })
+		wait(ctx, time.Second)
+		begun := time.Now()
+		p.partAll(ctx, func() {})
+		if took, left := time.Since(begun), p.connections()[0]; left > 0 || took < parting.Patient || took >= parting.Longest {
+			t.Errorf("%d connections are left after %v", left, took)
+		}
+	})
 }
 
 // TestPartsFromThoseWhoComeBack: who connects to a balancer that stops is served, and has the
@@ -455,7 +485,7 @@ func TestPartsFromThoseWhoComeBack(t *testing.T) {
 		case <-parted:
 			t.Fatal("nobody is left, it thinks")
 		}
-		wait(t.Context(), finishing/2)
+		wait(t.Context(), (parting.Longest-parting.Patient)/2)
 		back.talk.backend().says()
 		answered := time.Now()
 		<-parted

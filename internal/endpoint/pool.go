@@ -272,7 +272,7 @@ func (p *pool) leftBehind(m *member, now time.Time) []*link {
 	if m.state != Refused || better.IsZero() {
 		return nil
 	}
-	paused, _ := m.paused(m.since, enoughPause(now.Sub(m.since)))
+	paused, _ := m.paused(m.since, now.Sub(m.since))
 	for _, l := range paused {
 		delete(m.links, l)
 	}

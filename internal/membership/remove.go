@@ -13,14 +13,15 @@ import (
 	"kuorum/internal/agent"
 	"kuorum/internal/cluster"
 	"kuorum/internal/etcd"
+	"kuorum/internal/parting"
 )
 
 const (
 	// leaveLife is how long a removed server may take to stop its components.
 	leaveLife = 25 * time.Second
 	// withdrawPatience is for a server that is to be removed: it takes 4 s at most to hand
-	// over what it leads, and 8 s for its balancer to end.
-	withdrawPatience = 13 * time.Second
+	// over what it leads, and 5 s for its balancer to end once that has parted from its clients.
+	withdrawPatience = 10*time.Second + parting.Longest
 )
 
 // Remove takes a node out of the cluster: out of cluster.yaml, out of etcd's

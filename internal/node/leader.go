@@ -18,6 +18,7 @@ import (
 	"kuorum/internal/endpoint"
 	"kuorum/internal/kubeapi"
 	"kuorum/internal/lease"
+	"kuorum/internal/parting"
 	"kuorum/internal/supervise"
 	"kuorum/internal/tickle"
 )
@@ -29,8 +30,7 @@ func throughBalancer(api *kubeapi.Client) *kubeapi.Client {
 	return api.Through(balancer + strconv.Itoa(component.PortAPI))
 }
 
-// yieldPatience is how much longer a server takes to stop for its successors; balancers
-// take 3 s to send its clients elsewhere.
+// yieldPatience is how much longer a server takes to stop for its successors.
 const yieldPatience = 4 * time.Second
 
 // mourn has the lease of a program given up as soon as it is seen to be dead: the
@@ -173,7 +173,7 @@ func (a *Agent) yieldLeads(ctx context.Context) {
 	var all sync.WaitGroup
 	all.Go(func() { a.yieldVIP(limited) })
 	all.Go(func() { a.yieldService(limited) })
-	all.Go(func() { a.yieldAPI(limited, a.spec.Load().Servers()) })
+	all.Go(func() { a.yieldAPI(ctx, a.spec.Load().Servers()) })
 	all.Go(func() { a.yieldLeases(limited) })
 	all.Wait()
 }
@@ -208,6 +208,8 @@ func (a *Agent) yieldAPI(ctx context.Context, servers []cluster.Node) {
 	if !a.spec.Load().ServersHoldVIP() {
 		return
 	}
+	ctx, cancel := context.WithTimeout(ctx, parting.Patient+time.Second)
+	defer cancel()
 	var all sync.WaitGroup
 	for _, n := range servers {
 		all.Go(func() {

@@ -367,9 +367,7 @@ func (a *Agent) freeAPI(ctx context.Context) {
 	if a.server == nil || a.place.astray || len(a.spec.Load().Servers()) < 2 {
 		return
 	}
-	limited, cancel := context.WithTimeout(context.WithoutCancel(ctx), yieldPatience)
-	defer cancel()
-	a.yieldAPI(limited, a.spec.Load().Servers())
+	a.yieldAPI(context.WithoutCancel(ctx), a.spec.Load().Servers())
 }
 
 // link makes path lead to target. Something else of that name is left alone:
