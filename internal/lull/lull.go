@@ -26,7 +26,7 @@ const (
 	stragglers = 20 * time.Millisecond
 	// latecomers is how long others are waited for at first, when one has answered: a busy agent may have to shake hands.
 	latecomers = 200 * time.Millisecond
-	// patience is for all of the asking.
+	// patience bounds each asking.
 	patience = 500 * time.Millisecond
 )
 
@@ -64,11 +64,9 @@ func Await(ctx context.Context, spec *cluster.Spec, begin func(context.Context, 
 	if !spec.ServersHoldVIP() {
 		return
 	}
-	asking, cancel := context.WithTimeout(ctx, patience)
-	defer cancel()
-	begun, first := ask(asking, spec.Servers(), begin, latecomers)
+	begun, first := ask(ctx, spec.Servers(), begin, latecomers)
 	if time.Since(first) > stragglers {
-		begun, _ = ask(asking, begun, begin, stragglers)
+		begun, _ = ask(ctx, begun, begin, stragglers)
 	}
 	if len(begun) == 0 {
 		return
@@ -81,7 +79,7 @@ func Await(ctx context.Context, spec *cluster.Spec, begin func(context.Context, 
 
 // ask returns the servers whose lull has begun, within that time after the first, and when that one's did.
 func ask(ctx context.Context, servers []cluster.Node, begin func(context.Context, cluster.Node) error, within time.Duration) (begun []cluster.Node, first time.Time) {
-	ctx, enough := context.WithCancel(ctx)
+	ctx, enough := context.WithTimeout(ctx, patience)
 	defer enough()
 	var mu sync.Mutex
 	var all sync.WaitGroup

@@ -49,12 +49,13 @@ func TestAwait(t *testing.T) {
 		"all answer":           {cluster.EndpointVIP, answers{{ms}, {5 * ms}, {3 * ms}}, 5*ms + ebb, 3},
 		"all are slow":         {cluster.EndpointVIP, answers{{300 * ms}, {305 * ms}, {301 * ms}}, 305*ms + ebb, 3},
 		"one is late at first": {cluster.EndpointVIP, answers{{120 * ms, 2 * ms}, {ms, ms}, {ms, ms}}, 122*ms + ebb, 3},
-		"one is always late":   {cluster.EndpointVIP, answers{{150 * ms, 150 * ms}, {ms, ms}, {ms, ms}}, 151*ms + stragglers + ebb, 3},
+		"one is always late":   {cluster.EndpointVIP, answers{{150 * ms, 150 * ms}, {ms, ms}, {ms, ms}}, 151*ms + stragglers + ebb, 3}, // its first still lasts
 		"one is off":           {cluster.EndpointVIP, answers{{silent, silent}, {5 * ms, ms}, {3 * ms, ms}}, 4*ms + latecomers + ebb, 2},
-		"one refuses at once":  {cluster.EndpointVIP, answers{{refuses}, {50 * ms}, {50 * ms}}, 50*ms + ebb, 2},
-		"all refuse":           {cluster.EndpointVIP, answers{{refuses}, {refuses}, {refuses}}, 0, 0},
-		"all are off":          {cluster.EndpointVIP, answers{{silent}, {silent}, {silent}}, patience, 0},
-		"balancers are others": {cluster.EndpointHAProxy, answers{{ms}, {ms}, {ms}}, 0, 0},
+		"one is off, and the others are slow at first": {cluster.EndpointVIP, answers{{silent}, {400 * ms, ms}, {400 * ms, ms}}, patience + ms + ebb, 2},
+		"one refuses at once":                          {cluster.EndpointVIP, answers{{refuses}, {50 * ms}, {50 * ms}}, 50*ms + ebb, 2},
+		"all refuse":                                   {cluster.EndpointVIP, answers{{refuses}, {refuses}, {refuses}}, 0, 0},
+		"all are off":                                  {cluster.EndpointVIP, answers{{silent}, {silent}, {silent}}, patience, 0},
+		"balancers are others":                         {cluster.EndpointHAProxy, answers{{ms}, {ms}, {ms}}, 0, 0},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
