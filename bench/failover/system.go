@@ -156,7 +156,7 @@ func (s system) try(ctx context.Context, f fault, config string, every time.Dura
 		})
 	}
 	if took := time.Since(begun); failed == nil && took > warmUp+f.length(s) {
-		failed = fmt.Errorf("%s took %v, longer than the probes: they have missed a part of it", f.name, took.Round(time.Second))
+		failed = fmt.Errorf("%s took %v, longer than the probes: they have missed a part of it; try on a quieter machine, or give it more time in allFaults", f.name, took.Round(time.Second))
 	}
 	var traces map[string]trace
 	unread := json.NewDecoder(out).Decode(&traces)
