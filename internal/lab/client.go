@@ -25,6 +25,13 @@ import (
 // controlSocket is where the lab process answers, in the lab's directory.
 const controlSocket = "control.sock"
 
+const (
+	// processPoll is how often one looks whether the lab process listens, or has ended.
+	processPoll = 20 * time.Millisecond
+	// deafFor is how long it may live and not listen: at its end it takes 10 s at most to power the machines off.
+	deafFor = 15 * time.Second
+)
+
 // Running tells whether the lab's process lives, and its pid. The lock tells
 // it: the kernel lets go of it when the process ends.
 func (l *Lab) Running() (int, bool) {
@@ -185,16 +192,29 @@ func (l *Lab) call(ctx context.Context, method, path string, into any) error {
 	return nil
 }
 
-// control connects to the lab process.
-func (l *Lab) control(ctx context.Context) (net.Conn, error) {
-	if _, ok := l.Running(); !ok {
+// control connects to the lab process. One that has just been started, or is about to end, does
+// not listen: it is waited for, deafFor at most.
+func (l *Lab) control(ctx context.Context) (conn net.Conn, err error) {
+	limited, cancel := context.WithTimeout(ctx, deafFor)
+	defer cancel()
+	late := poll(limited, processPoll, func() error {
+		if l.gone() == nil {
+			err = &cluster.Problem{What: fmt.Sprintf("lab %q is not running", l.Name), Do: "kuorum up " + l.Name, Exit: cluster.ExitNoQuorum}
+			return nil
+		}
+		conn, err = (&net.Dialer{}).DialContext(ctx, "unix", l.path(controlSocket))
+		if errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ECONNREFUSED) {
+			return err
+		}
+		return nil
+	})
+	if late != nil && ctx.Err() == nil {
 		return nil, &cluster.Problem{
-			What: fmt.Sprintf("lab %q is not running", l.Name),
-			Do:   "kuorum up " + l.Name,
-			Exit: cluster.ExitNoQuorum,
+			What: fmt.Sprintf("lab %q does not answer", l.Name), Err: err, Log: l.path("lab.log"),
+			Do: fmt.Sprintf("try again; kuorum down %s removes it whether it answers or not", l.Name),
 		}
 	}
-	return (&net.Dialer{}).DialContext(ctx, "unix", l.path(controlSocket))
+	return conn, err
 }
 
 // refusal is what the lab process said instead of doing something.
@@ -209,14 +229,12 @@ func refusal(status string, body []byte) error {
 	return errors.New(failed.Error)
 }
 
-// waitGone blocks until the lab's process has ended.
-func (l *Lab) waitGone(ctx context.Context) error {
-	return poll(ctx, 20*time.Millisecond, func() error {
-		if _, ok := l.Running(); ok {
-			return fmt.Errorf("the process of lab %s still runs", l.Name)
-		}
-		return nil
-	})
+// gone is nil once the lab's process has ended.
+func (l *Lab) gone() error {
+	if _, ok := l.Running(); ok {
+		return fmt.Errorf("the process of lab %s still runs", l.Name)
+	}
+	return nil
 }
 
 // poll calls try until it succeeds, spaced by every at least; when ctx ends first it

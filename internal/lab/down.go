@@ -75,27 +75,29 @@ func (d *Down) stop(ctx context.Context) error {
 	if err := l.call(ctx, "POST", "/v1/stop", nil); err != nil {
 		return err
 	}
-	return l.waitGone(ctx)
+	return poll(ctx, processPoll, l.gone)
 }
 
-// end kills the lab process; its machines end with it.
+// end kills the lab process; its machines end with it. One that has just been started has not
+// written its number yet, so that is looked for until the process is gone.
 func (d *Down) end(ctx context.Context) error {
 	if err := d.take(); err != nil {
 		return err
 	}
 	l := d.Store.lab(d.Name)
-	pid, ok := l.Running()
-	if !ok {
-		return nil
-	}
-	if pid > 0 && d.runs(pid) {
-		if err := syscall.Kill(pid, syscall.SIGKILL); err != nil && !errors.Is(err, syscall.ESRCH) {
-			return fmt.Errorf("cannot end process %d of lab %s: %w", pid, d.Name, err)
-		}
-	}
 	limited, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
-	return l.waitGone(limited)
+	var refused error // no later try would fare better
+	err := poll(limited, processPoll, func() error {
+		if pid, _ := l.Running(); pid > 0 && d.runs(pid) {
+			if err := syscall.Kill(pid, syscall.SIGKILL); err != nil && !errors.Is(err, syscall.ESRCH) {
+				refused = fmt.Errorf("cannot end process %d of lab %s: %w", pid, d.Name, err)
+				return nil
+			}
+		}
+		return l.gone()
+	})
+	return errors.Join(refused, err)
 }
 
 // runs tells whether a process is the lab's: a number that was written down long ago may be

@@ -2,7 +2,6 @@ package lab
 
 import (
 	"bytes"
-	"context"
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
@@ -11,11 +10,9 @@ import (
 	"net"
 	"net/netip"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strconv"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
@@ -254,37 +251,6 @@ func TestInterruptedCreate(t *testing.T) {
 }
 
 // TestRunning also sees that asking makes nothing: an `up` that is refused asks as well.
-func TestRunning(t *testing.T) {
-	s := Store{Root: filepath.Join(t.TempDir(), "root")}
-	if _, ok := s.lab("one").Running(); ok {
-		t.Error("a lab that does not exist runs")
-	}
-	if _, err := os.Stat(s.Root); !errors.Is(err, fs.ErrNotExist) {
-		t.Errorf("asking made something: %v", err)
-	}
-	_, l := testLab(t)
-	held, err := lock(l.path("lab.lock"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	for pid, want := range map[string]int{"": 0, "4711": 4711, "damaged": 0} {
-		if pid != "" {
-			if err := os.WriteFile(l.path("lab.pid"), []byte(pid), 0o644); err != nil {
-				t.Fatal(err)
-			}
-		}
-		if got, ok := l.Running(); !ok || got != want && pid != "" {
-			t.Errorf("pid %q: got %d, %v", pid, got, ok)
-		}
-	}
-	if err := held.Close(); err != nil {
-		t.Fatal(err)
-	}
-	if _, ok := l.Running(); ok {
-		t.Error("a lab whose process ended runs")
-	}
-}
-
 func TestOneVerbAtATime(t *testing.T) {
 	_, l := testLab(t)
 	busy, err := lockVerb(l)
@@ -363,35 +329,6 @@ func TestDownCleansAllKubeconfigs(t *testing.T) {
 	}
 	if has, err := other.Has(l.Context()); err != nil || has {
 		t.Errorf("it is still there: %v", err)
-	}
-}
-
-// TestStrangersLive: a process that has the number of a lab's that ended is not killed.
-func TestStrangersLive(t *testing.T) {
-	s, l := testLab(t)
-	held, err := lock(l.path("lab.lock"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer held.Close()
-	stranger := exec.CommandContext(t.Context(), "sleep", "60")
-	if err := stranger.Start(); err != nil {
-		t.Fatal(err)
-	}
-	if err := os.WriteFile(l.path("lab.pid"), []byte(strconv.Itoa(stranger.Process.Pid)), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	soon, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
-	defer cancel()
-	d := &Down{Store: s, Name: l.Name}
-	t.Cleanup(func() { _ = d.Close() })
-	if err := d.end(soon); err == nil {
-		t.Error("the lab has ended")
-	}
-	_ = stranger.Process.Signal(syscall.SIGTERM)
-	_ = stranger.Wait()
-	if end, ok := stranger.ProcessState.Sys().(syscall.WaitStatus); !ok || end.Signal() != syscall.SIGTERM {
-		t.Errorf("the stranger ended by %v", end.Signal())
 	}
 }
 

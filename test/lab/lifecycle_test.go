@@ -117,11 +117,16 @@ func TestInterruptedUpAndDown(t *testing.T) {
 		t.Fatal(err)
 	}
 	up := []string{"up", "cut", "--servers", "1"}
+	down := func(t *testing.T) {
+		if r := try(t, "down", "cut"); r.code != 0 && r.code != 2 { // 2: nothing was made yet, or all is removed already
+			t.Errorf("down ends with code %d: %s", r.code, r.talk)
+		}
+		assertNothingLeft(t, "cut", before)
+	}
 	for _, wait := range []time.Duration{20, 100, 400, 700, 1000, 1500, 3000} {
 		t.Run(fmt.Sprintf("up killed after %d ms", wait), func(t *testing.T) {
 			killAfter(t, wait*time.Millisecond, syscall.SIGKILL, up...)
-			try(t, "down", "cut") // 2 when it was killed before it made anything
-			assertNothingLeft(t, "cut", before)
+			down(t)
 		})
 	}
 	t.Run("up completes an interrupted up", func(t *testing.T) {
@@ -135,8 +140,7 @@ func TestInterruptedUpAndDown(t *testing.T) {
 		t.Run(fmt.Sprintf("down killed after %d ms", wait), func(t *testing.T) {
 			kuorum(t, append(up, "--wait=false")...)
 			killAfter(t, wait*time.Millisecond, syscall.SIGKILL, "down", "cut")
-			try(t, "down", "cut") // 2 when the first one was quicker than its end
-			assertNothingLeft(t, "cut", before)
+			down(t)
 		})
 	}
 	t.Run("the lab process is killed", func(t *testing.T) {
