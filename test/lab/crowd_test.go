@@ -3,17 +3,16 @@
 package lab_test
 
 import (
-	"bufio"
 	"fmt"
-	"io"
 	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
-	"sync"
 	"testing"
 	"time"
+
+	"kuorum/internal/testnet"
 )
 
 // TestHalfOpenConnections: ten thousand clients that connect to the virtual IP and say
@@ -67,35 +66,22 @@ func (l *lab) crowd(t *testing.T, address string, mute, slow int) (leave func())
 	}
 	cmd := exec.CommandContext(t.Context(), "nsenter", "-t", strings.TrimSpace(string(pid)), "-n", self)
 	cmd.Env = append(os.Environ(), fmt.Sprintf("%s=%s %d %d", crowdVariable, address, mute, slow))
-	cmd.Stderr = t.Output()
-	stay, err := cmd.StdinPipe()
-	if err != nil {
-		t.Fatal(err)
+	crowd := testnet.Talk(t, cmd)
+	if word := <-crowd.Lines; word != "here" {
+		t.Fatalf("the crowd says %q", word)
 	}
-	words, err := cmd.StdoutPipe()
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
-	leave = sync.OnceFunc(func() {
-		_ = stay.Close()
-		if err := cmd.Wait(); err != nil {
-			t.Errorf("the crowd: %v", err)
+	return func() {
+		testnet.End(cmd)
+		if cmd.ProcessState.Exited() {
+			t.Errorf("the crowd had left by itself: %v", cmd.ProcessState)
 		}
-	})
-	t.Cleanup(leave)
-	if word, err := bufio.NewReader(words).ReadString('\n'); word != "here\n" {
-		t.Fatalf("the crowd says %q, %v", word, err)
 	}
-	return leave
 }
 
 // crowdVariable has a test binary be the crowd.
 const crowdVariable = "KUORUM_TEST_CROWD"
 
-// beCrowd connects, says so, and stays until stdin ends. The slow ones begin a TLS
+// beCrowd connects, says so, and stays until it is killed. The slow ones begin a TLS
 // handshake that they never end.
 func beCrowd(order string) error {
 	var address string
@@ -120,11 +106,6 @@ func beCrowd(order string) error {
 		}
 		conns = append(conns, conn)
 	}
-	gone := make(chan struct{})
-	go func() {
-		defer close(gone)
-		_, _ = io.Copy(io.Discard, os.Stdin)
-	}()
 	if _, err := os.Stdout.WriteString("here\n"); err != nil {
 		return err
 	}
@@ -134,11 +115,7 @@ func beCrowd(order string) error {
 		for _, conn := range conns[:slow] {
 			_, _ = conn.Write(hello[:1]) // it may have been closed
 		}
-		select {
-		case <-gone:
-			return nil
-		case <-tick.C:
-		}
+		<-tick.C
 	}
 }
 
