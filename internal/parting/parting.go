@@ -31,11 +31,11 @@ const (
 	often = 50 * time.Millisecond
 )
 
-// Silence is what is known of a connection.
+// Silence is all that is known of a connection: for how long its two ends say nothing.
 type Silence struct {
 	// Client and Server are how long ago either last said something.
 	Client, Server time.Duration
-	// Pace is the mean time from one word of the client to the next, since it has connected.
+	// Pace is for how long the client has said nothing from one word to the next, on average since it has connected.
 	Pace time.Duration
 }
 
