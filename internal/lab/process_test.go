@@ -82,7 +82,7 @@ func TestDownOfALabThatStarts(t *testing.T) {
 	}
 	synctest.Test(t, func(t *testing.T) {
 		d := &Down{Store: s, Name: l.Name}
-		defer d.Close()
+		t.Cleanup(func() { _ = d.Close() })
 		ended := make(chan error)
 		go func() { ended <- d.end(t.Context()) }()
 		synctest.Wait()
