@@ -113,11 +113,15 @@ func waitHealthy(ctx context.Context, t target, patience time.Duration) (cluster
 	tick := time.NewTicker(waitEvery)
 	defer tick.Stop()
 	var last cluster.Status
+	var why error
 	for {
 		t = t.now()
 		s, err := askStatus(ctx, t)
 		if err == nil && ctx.Err() == nil { // a look that was cut short says that nobody answers
 			last = s
+		}
+		if ctx.Err() == nil || why == nil && last.State == "" { // but it may be all that is known
+			why = err
 		}
 		if err == nil && s.State == cluster.StateHealthy {
 			return s, nil
@@ -128,7 +132,7 @@ func waitHealthy(ctx context.Context, t target, patience time.Duration) (cluster
 				return cluster.Status{}, context.Cause(ctx)
 			}
 			return last, &cluster.Problem{
-				What: fmt.Sprintf("the cluster is not healthy after %v", patience), Err: err,
+				What: fmt.Sprintf("the cluster is not healthy after %v", patience), Err: why,
 				Do: "kuorum status", Exit: cluster.ExitTimeout,
 			}
 		case <-tick.C:

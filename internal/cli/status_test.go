@@ -25,18 +25,20 @@ func TestStatusFollowsTheSpec(t *testing.T) {
 
 // TestLookThatWasCutShort: when time is up nobody answers any more, which says nothing of the cluster.
 func TestLookThatWasCutShort(t *testing.T) {
-	w, _ := timersWork(t, func(r []cluster.NodeReport) { r[2].Status, r[2].Error = nil, "it is off" })
-	whole, looks := w.target.reports, 0
-	w.target.reports = func(ctx context.Context) ([]cluster.NodeReport, error) {
-		if looks++; looks == 1 {
-			return whole(ctx)
+	for _, cut := range []error{nil, errors.New("cannot ask the lab")} {
+		w, _ := timersWork(t, func(r []cluster.NodeReport) { r[2].Status, r[2].Error = nil, "it is off" })
+		whole, looks := w.target.reports, 0
+		w.target.reports = func(ctx context.Context) ([]cluster.NodeReport, error) {
+			if looks++; looks == 1 {
+				return whole(ctx)
+			}
+			<-ctx.Done()
+			return nil, cut
 		}
-		<-ctx.Done()
-		return nil, nil
-	}
-	s, err := waitHealthy(t.Context(), w.target, waitEvery+200*time.Millisecond)
-	if s.State != cluster.StateDegraded || exitOf(err) != cluster.ExitTimeout {
-		t.Errorf("%s, %v", s.State, err)
+		s, err := waitHealthy(t.Context(), w.target, waitEvery+200*time.Millisecond)
+		if s.State != cluster.StateDegraded || exitOf(err) != cluster.ExitTimeout || cut != nil && errors.Is(err, cut) {
+			t.Errorf("%s, %v", s.State, err)
+		}
 	}
 }
 
