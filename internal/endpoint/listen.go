@@ -27,6 +27,9 @@ const (
 	leastHang = 6 * cachePause
 	// cachePause is from one read of a backend's cache to the next, see try.
 	cachePause = 40 * time.Millisecond
+	// promptly is within what time such a read shows that the backend has a processor to spare. One whose etcd was frozen
+	// took 4 ms in the median, one that had more to do than it could 170 ms.
+	promptly = 2 * cachePause
 	// taken is the share of time with processes in wait for a processor above which all of them are taken, always.
 	taken = 0.9
 )
@@ -117,7 +120,7 @@ func (p *pool) keepTrying(ctx context.Context, m *member) {
 }
 
 // try has m read from etcd, for Timeout at most, and tells whether it did. While another does and m does not, it is asked
-// to read from its cache as well: one that does so time and again has a processor, and it is etcd that it waits for.
+// to read from its cache as well: one that does so promptly, time and again, has a processor, and it is etcd that it waits for.
 func (p *pool) try(ctx context.Context, m *member, s *session) (did bool) {
 	ctx, cancel := context.WithTimeout(ctx, time.Duration(p.cfg.Timeout))
 	defer cancel()
@@ -130,8 +133,8 @@ func (p *pool) try(ctx context.Context, m *member, s *session) (did bool) {
 	defer end()
 	control.Go(func() {
 		for wait(trying, cachePause) {
-			if p.locked(p.behind, m) && s.read(ctx, fromCache) {
-				p.noteCached(m)
+			if asked := time.Now(); p.locked(p.behind, m) && s.read(ctx, fromCache) {
+				p.noteCached(m, time.Since(asked))
 			}
 		}
 	})
@@ -158,11 +161,11 @@ func (p *pool) behind(m *member) bool {
 	return (m.idle || p.outdone(m)) && m.late < time.Duration(p.cfg.Timeout)+leastHang
 }
 
-// noteCached notes that m has read from its cache.
-func (p *pool) noteCached(m *member) {
+// noteCached notes that m has read from its cache, which took so long.
+func (p *pool) noteCached(m *member, took time.Duration) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.behind(m) { // it may have read from etcd meanwhile
+	if took < promptly && p.behind(m) { // it may have read from etcd meanwhile
 		m.late += cachePause
 	}
 }

@@ -70,6 +70,7 @@ type conduct func(time.Duration) verdict
 const (
 	hanging = verdict(-1) // it reads from its cache, and not from etcd
 	starved = verdict(-2) // it gets no processor for either
+	swamped = verdict(-3) // it reads from its cache, when it gets to that
 )
 
 func until(d time.Duration, before, then verdict) conduct {
@@ -108,6 +109,7 @@ func TestHangingServerIsLeft(t *testing.T) {
 		"and it says that it is ill":        {hang{first: always(ill), second: always(ready), crowded: true}, leastHang},
 		"it has no processor at first":      {hang{first: until(500*ms, starved, hanging), second: always(ready)}, 500*ms + leastHang - cachePause},
 		"it has no processor":               {hang: hang{first: always(starved), second: always(ready)}},
+		"it has too much to do":             {hang: hang{first: always(swamped), second: always(ready)}},
 		"it works, and takes long":          {hang: hang{first: always(ready), second: always(ready)}},
 		"it works, a bit later":             {hang: hang{first: until(300*ms, hanging, ready), second: always(ready)}},
 		"it stops":                          {hang: hang{first: always(unready), second: always(ready)}},
@@ -223,15 +225,17 @@ func (h hang) play(t *testing.T, p *pool, length time.Duration) (cut time.Durati
 
 // answer does what a check and a trial do.
 func (p *pool) answer(ctx context.Context, m *member, v verdict) {
-	if v != hanging && v != starved {
+	if v >= 0 {
 		p.record(ctx, m, judged(v))
 	}
 	switch {
 	case !p.locked(p.owesWork, m):
 	case v == ready:
 		p.noteWork(m, time.Now())
+	case v == swamped:
+		p.noteCached(m, promptly)
 	case v != starved:
-		p.noteCached(m)
+		p.noteCached(m, time.Millisecond)
 	}
 }
 
