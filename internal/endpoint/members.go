@@ -130,6 +130,7 @@ func (p *pool) keepChecking(ctx context.Context, m *member) {
 			// Clients could not connect: do what they did.
 			probe.close()
 		}
+		p.noteQuestion(m)
 		r := probe.check(ctx)
 		if ctx.Err() != nil {
 			return
@@ -139,6 +140,26 @@ func (p *pool) keepChecking(ctx context.Context, m *member) {
 			m.kickAfter(hopefulInterval)
 		}
 	})
+}
+
+// noteQuestion notes that a check of m begins.
+func (p *pool) noteQuestion(m *member) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if m.state == Healthy && m.owed.IsZero() {
+		m.owed = time.Now()
+	}
+}
+
+// busyFor is how long an API server that has just become healthy may be slow: all
+// that had waited for it comes at once.
+const busyFor = 3 * time.Second
+
+// dispensable tells whether m's clients have somewhere else to go.
+func (p *pool) dispensable(m *member) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return !p.better(m).IsZero() && time.Since(m.since) >= busyFor
 }
 
 // watch runs check at once, then every interval from start to start, and at

@@ -6,6 +6,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
+
 	"kuorum/internal/cluster"
 )
 
@@ -92,7 +94,7 @@ func TestOverloadedServerDrains(t *testing.T) {
 		for l := range m.links {
 			l.talk.backend().says()
 		}
-		return m.state == Draining && len(m.links) == 1 && !m.strained.IsZero()
+		return m.state == Draining && len(m.links) == 1 && !m.strained.IsZero() && m.candidate(time.Now(), time.Duration(p.cfg.Timeout)).Late
 	})
 }
 
@@ -156,6 +158,51 @@ func TestOverloadIsNotPassedOn(t *testing.T) {
 			}
 			if took := time.Since(start); took != c.want {
 				t.Errorf("%s: cut after %v, want %v", name, took, c.want)
+			}
+		})
+	}
+}
+
+// TestWhoOwesAnAnswerGetsNoCrowd: the server that is worst off does not even answer a ping, which is waited for longest. It
+// must not get all new clients for being the last that counts as healthy.
+func TestWhoOwesAnAnswerGetsNoCrowd(t *testing.T) {
+	type story func(t *testing.T, p *pool, m *member)
+	var (
+		well  story = func(*testing.T, *pool, *member) {}
+		asked story = func(_ *testing.T, p *pool, m *member) { p.noteQuestion(m) }
+	)
+	answers := func(verdicts ...verdict) story {
+		return func(t *testing.T, p *pool, m *member) {
+			for _, v := range verdicts {
+				p.noteQuestion(m)
+				p.record(t.Context(), m, judged(v))
+			}
+		}
+	}
+	for name, c := range map[string]struct {
+		first, second story
+		after         time.Duration
+		want          []int
+	}{
+		"it has just been asked":      {asked, well, leastLimit - 1, []int{3, 3}},
+		"it takes long":               {asked, well, leastLimit, []int{0, 6}},
+		"both take long":              {asked, asked, leastLimit, []int{3, 3}},
+		"it has answered in the end":  {answers(slow, slow, ready, ready), well, time.Second, []int{3, 3}},
+		"a check got no answer":       {answers(silent), well, time.Second, []int{0, 6}},
+		"the other is slow already":   {asked, answers(slow, slow), time.Second, []int{3, 3}},
+		"the other stops":             {asked, answers(slow, unready), time.Second, []int{6, 0}},
+		"the other is slow, it boots": {asked, answers(refused, slow, slow), time.Second, []int{6, 0}},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			p := twoThatWork(t.Context())
+			c.first(t, p, p.members[0])
+			c.second(t, p, p.members[1])
+			wait(t.Context(), c.after)
+			for range 6 {
+				p.acquire(nil)
+			}
+			if diff := cmp.Diff(c.want, []int{p.members[0].load, p.members[1].load}); diff != "" {
+				t.Errorf("%s: new clients (-want +got):\n%s", name, diff)
 			}
 		})
 	}

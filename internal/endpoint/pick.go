@@ -38,8 +38,11 @@ const (
 type Candidate struct {
 	Name  string
 	State State
-	// Suspect is set from a failed connect until the next check, and while it comes and goes.
+	// Suspect is set from a failed connect until the next check, while it comes and goes, and while a check takes long.
 	Suspect bool
+	// Late is set while it has been healthy and owes an answer for longer than a check waits. That it may still count as
+	// Healthy makes it no better than others that are late: pings are waited for longest. See ADR 0048.
+	Late bool
 	// Shunned is set while it is about to stop, while its machine is silent, and while it does no work.
 	Shunned     bool
 	Connections int
@@ -69,8 +72,11 @@ func Order(candidates []Candidate, local string, turn uint) []int {
 }
 
 func (c Candidate) rank() int {
+	answers := c.State == Healthy || c.State == Draining
 	switch {
-	case c.State == Healthy && c.Shunned:
+	case answers && c.Shunned:
+		return 4
+	case answers && c.Late:
 		return 3
 	case c.State == Healthy && !c.Suspect:
 		return 0
@@ -79,11 +85,11 @@ func (c Candidate) rank() int {
 	case c.State == Unknown:
 		return 2
 	case c.State == Draining:
-		return 3
-	case c.State == Refused: // Fails at once, and if it does not, it is back.
 		return 4
-	default:
+	case c.State == Refused: // Fails at once, and if it does not, it is back.
 		return 5
+	default:
+		return 6
 	}
 }
 
@@ -174,8 +180,7 @@ func (p *pool) acquire(tried []*member) (m *member, standing context.Context) {
 	defer p.mu.Unlock()
 	candidates, now := make([]Candidate, len(p.members)), time.Now()
 	for i, m := range p.members {
-		suspect, shunned := m.suspect || now.Before(m.unsteady), m.idle || now.Before(m.leaving)
-		candidates[i] = Candidate{Name: m.Name, State: m.state, Suspect: suspect, Shunned: shunned, Connections: m.load}
+		candidates[i] = m.candidate(now, time.Duration(p.cfg.Timeout))
 	}
 	if len(tried) == 0 {
 		p.turn++
@@ -187,6 +192,17 @@ func (p *pool) acquire(tried []*member) (m *member, standing context.Context) {
 		}
 	}
 	return nil, nil
+}
+
+// candidate is m as Order sees it, where a check waits for timeout.
+func (m *member) candidate(now time.Time, timeout time.Duration) Candidate {
+	owes := func(long time.Duration) bool { return !m.owed.IsZero() && now.Sub(m.owed) >= long }
+	return Candidate{
+		Name: m.Name, State: m.state, Connections: m.load,
+		Suspect: m.suspect || now.Before(m.unsteady) || owes(leastLimit),
+		Late:    owes(timeout),
+		Shunned: m.idle || now.Before(m.leaving),
+	}
 }
 
 // attempt turns a reserved place into a connection or gives it back.

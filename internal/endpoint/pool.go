@@ -86,6 +86,8 @@ type member struct {
 	alive time.Time
 	// heard is when the last check began that it answered at all, and missed that for which it went down.
 	heard, missed time.Time
+	// owed is when it was asked, being healthy, what it has not answered since; zero: nothing.
+	owed time.Time
 	// strained is when a check last found that it has more to do than it can.
 	strained time.Time
 	// works is when it said so itself for the last time, and did when it was last asked to do some, and did it.
@@ -96,7 +98,7 @@ type member struct {
 	// awaited is since when clients, of any backend, have waited for so long that it may not work; zero: they have not.
 	awaited time.Time
 	// late is for how long it has done none while another has: a cachePause for each time that it has read from its cache
-	// meanwhile. So the time does not count in which it waits for a processor.
+	// promptly meanwhile. So the time does not count in which it waits for a processor.
 	late time.Duration
 	// standing ends, and another begins, when the backend goes down or is removed:
 	// who is connecting to it then must look further.
@@ -253,6 +255,9 @@ func (m *member) note(r result, judged moment) {
 	if r.strained {
 		m.strained = judged.at
 	}
+	if r.verdict != slow && r.verdict != silent {
+		m.owed = time.Time{}
+	}
 	switch r.verdict {
 	case ready:
 		m.heard, m.alive, m.works = r.begun, r.begun, r.works
@@ -385,15 +390,4 @@ func (p *pool) worked(m *member, now time.Time) time.Time {
 		}
 	}
 	return last
-}
-
-// busyFor is how long an API server that has just become healthy may be slow: all
-// that had waited for it comes at once.
-const busyFor = 3 * time.Second
-
-// dispensable tells whether m's clients have somewhere else to go.
-func (p *pool) dispensable(m *member) bool {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return !p.better(m).IsZero() && time.Since(m.since) >= busyFor
 }
