@@ -195,6 +195,9 @@ func (l *Lab) call(ctx context.Context, method, path string, into any) error {
 // control connects to the lab process. One that has just been started, or is about to end, does
 // not listen: it is waited for, deafFor at most.
 func (l *Lab) control(ctx context.Context) (conn net.Conn, err error) {
+	if _, err := os.ReadFile(l.path("lab.lock")); errors.Is(err, fs.ErrPermission) {
+		return nil, err // Running could not tell, and a lab that is stopped would be waited for
+	}
 	limited, cancel := context.WithTimeout(ctx, deafFor)
 	defer cancel()
 	late := poll(limited, processPoll, func() error {

@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime"
 	"strconv"
 	"syscall"
 	"testing"
@@ -134,6 +135,25 @@ func TestCallToALabThatStarts(t *testing.T) {
 		if problem, ok := errors.AsType[*cluster.Problem](err); !ok || problem.What != want {
 			t.Errorf("got %v, want %s", err, want)
 		}
+	}
+}
+
+// TestCallWithoutRights: who may not look at the lock cannot tell a lab that is stopped from one that starts, and must not wait.
+func TestCallWithoutRights(t *testing.T) {
+	const nobody = 65534
+	l := &Lab{Name: "one", dir: t.TempDir()}
+	if err := errors.Join(os.WriteFile(l.path("lab.lock"), nil, 0), os.Chmod(l.dir, 0o755), os.Chmod(filepath.Dir(l.dir), 0o755)); err != nil {
+		t.Fatal(err)
+	}
+	called := make(chan error)
+	go func() {
+		runtime.LockOSThread() // for good: this thread alone loses its rights, and ends with the goroutine
+		_ = syscall.Setfsuid(nobody)
+		_, err := l.control(t.Context())
+		called <- err
+	}()
+	if err := <-called; !errors.Is(err, fs.ErrPermission) {
+		t.Errorf("got %v", err)
 	}
 }
 
