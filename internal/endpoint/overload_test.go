@@ -94,7 +94,7 @@ func TestOverloadedServerDrains(t *testing.T) {
 		for l := range m.links {
 			l.talk.backend().says()
 		}
-		return m.state == Draining && len(m.links) == 1 && !m.strained.IsZero() && m.candidate(time.Now(), time.Duration(p.cfg.Timeout)).Late
+		return m.state == Draining && len(m.links) == 1 && !m.strained.IsZero() && m.candidate(time.Now(), time.Duration(p.cfg.Timeout)).Slow
 	})
 }
 

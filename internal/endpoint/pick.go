@@ -14,7 +14,7 @@ import (
 // State of a backend, as its checks see it.
 type State string
 
-// The states of a backend. Only Healthy ones get connections, unless none is.
+// The states of a backend. Only Healthy ones get connections, unless none is that answers in time: see Order.
 const (
 	// Unknown backends have not been judged yet.
 	Unknown State = "unknown"
@@ -40,9 +40,9 @@ type Candidate struct {
 	State State
 	// Suspect is set from a failed connect until the next check, while it comes and goes, and while a check takes long.
 	Suspect bool
-	// Late is set while it has been healthy and owes an answer for longer than a check waits. That it may still count as
-	// Healthy makes it no better than others that are late: pings are waited for longest. See ADR 0048.
-	Late bool
+	// Slow is set while it has been healthy and owes an answer for longer than a check waits. That it may still count as
+	// Healthy makes it no better than others that are slow: pings are waited for longest. See ADR 0048.
+	Slow bool
 	// Shunned is set while it is about to stop, while its machine is silent, and while it does no work.
 	Shunned     bool
 	Connections int
@@ -72,11 +72,11 @@ func Order(candidates []Candidate, local string, turn uint) []int {
 }
 
 func (c Candidate) rank() int {
-	answers := c.State == Healthy || c.State == Draining
+	listens := c.State == Healthy || c.State == Draining
 	switch {
-	case answers && c.Shunned:
+	case listens && c.Shunned:
 		return 4
-	case answers && c.Late:
+	case listens && c.Slow:
 		return 3
 	case c.State == Healthy && !c.Suspect:
 		return 0
@@ -200,7 +200,7 @@ func (m *member) candidate(now time.Time, timeout time.Duration) Candidate {
 	return Candidate{
 		Name: m.Name, State: m.state, Connections: m.load,
 		Suspect: m.suspect || now.Before(m.unsteady) || owes(leastLimit),
-		Late:    owes(timeout),
+		Slow:    owes(timeout),
 		Shunned: m.idle || now.Before(m.leaving),
 	}
 }

@@ -13,7 +13,7 @@ func TestOrder(t *testing.T) {
 	}
 	in := func(name string, state State) Candidate { return Candidate{Name: name, State: state} }
 	suspect := Candidate{Name: "s", State: Healthy, Suspect: true}
-	late := Candidate{Name: "late", State: Healthy, Late: true, Connections: 9}
+	tardy := Candidate{Name: "slow", State: Healthy, Slow: true, Connections: 9}
 
 	tests := map[string]struct {
 		candidates []Candidate
@@ -33,10 +33,10 @@ func TestOrder(t *testing.T) {
 		"state comes first": {
 			candidates: []Candidate{
 				in("down", Down), in("refused", Refused), in("draining", Draining),
-				in("unknown", Unknown), late, suspect, healthy("busy", 1000),
+				in("unknown", Unknown), tardy, suspect, healthy("busy", 1000),
 			},
 			local: "down",
-			want:  []string{"busy", "s", "unknown", "late", "draining", "refused", "down"},
+			want:  []string{"busy", "s", "unknown", "slow", "draining", "refused", "down"},
 		},
 		"nobody healthy is still an order": {
 			candidates: []Candidate{in("a", Down), in("b", Down)}, turn: 1, want: []string{"b", "a"},
@@ -66,7 +66,7 @@ func FuzzOrder(f *testing.F) {
 		for i, b := range seed {
 			candidates[i] = Candidate{
 				Name: string(rune('a' + i)), State: states[int(b)%len(states)],
-				Suspect: b&64 != 0, Late: b&8 != 0, Connections: int(b >> 4),
+				Suspect: b&64 != 0, Slow: b&8 != 0, Connections: int(b >> 4),
 			}
 		}
 		order := Order(candidates, string(rune('a'+local)), turn)
