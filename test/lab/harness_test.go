@@ -135,6 +135,7 @@ func threeServers(t *testing.T) *lab {
 	if tests.err != nil {
 		t.Fatal(tests.err)
 	}
+	t.Cleanup(func() { tests.shared.keepLogs(t) })
 	tests.shared.awaitReady(t)
 	return tests.shared
 }
@@ -155,9 +156,29 @@ func afterShared(t *testing.T) {
 // ownLab brings a lab of its own up for one test.
 func ownLab(t *testing.T, name string, args ...string) *lab {
 	t.Helper()
-	t.Cleanup(func() { kuorum(t, "down", name) })
+	l := &lab{name: name}
+	t.Cleanup(func() {
+		l.keepLogs(t)
+		kuorum(t, "down", name)
+	})
 	kuorum(t, append([]string{"up", name}, args...)...)
-	return &lab{name: name}
+	return l
+}
+
+// keepLogs packs those of a lab below build/lab if the test has failed: one that does so once in
+// a hundred times leaves nothing else to go by.
+func (l *lab) keepLogs(t *testing.T) {
+	t.Helper()
+	if !t.Failed() {
+		return
+	}
+	name := strings.ReplaceAll(t.Name(), "/", "-") + time.Now().Format("-20060102-150405") + ".tar.gz"
+	file := filepath.Join(filepath.Dir(tests.binary), "..", "build", "lab", name)
+	if err := os.MkdirAll(filepath.Dir(file), 0o700); err != nil {
+		t.Log("cannot keep the lab's logs:", err)
+		return
+	}
+	t.Log(try(t, "-c", l.name, "doctor", "--support", file).talk) // its findings may fail it, the file is written
 }
 
 // fileOf is a file with that text, as kuorum and kubectl take it with -f.
