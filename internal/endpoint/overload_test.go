@@ -241,3 +241,25 @@ func TestTroubleOfAllIsNoDarkness(t *testing.T) {
 		})
 	}
 }
+
+// TestStartIsNoOverload: an API server that starts is slow, and answers clients, with 403. A balancer that knows of no
+// other, since its disk is an old one, would take the virtual IP for that from one that works.
+func TestStartIsNoOverload(t *testing.T) {
+	for name, before := range map[string][]verdict{"with its balancer": nil, "again": {ready, refused}} {
+		synctest.Test(t, func(t *testing.T) {
+			p := fakePool(1, accept)
+			for _, v := range before {
+				p.record(t.Context(), p.members[0], judged(v))
+			}
+			wait(t.Context(), commonFor)
+			for _, v := range []verdict{slow, slow, unready, ill} {
+				r := strained()
+				r.verdict = v
+				p.record(t.Context(), p.members[0], r)
+				if lit, _ := p.outlook(); lit {
+					t.Errorf("it starts %s, and counts as one that works after verdict %d", name, v)
+				}
+			}
+		})
+	}
+}

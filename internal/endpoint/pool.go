@@ -82,7 +82,7 @@ type member struct {
 	unsteady time.Time
 	load     int // connections, and attempts at one
 	links    map[*link]struct{}
-	// alive is when the last check began that found it ready.
+	// alive is when the last check began that found it ready; zero: none has since it started.
 	alive time.Time
 	// heard is when the last check began that it answered at all, and missed that for which it went down.
 	heard, missed time.Time
@@ -263,6 +263,8 @@ func (m *member) note(r result, judged moment) {
 		m.heard, m.alive, m.works = r.begun, r.begun, r.works
 	case slow, unready, ill:
 		m.heard = r.begun
+	case refused:
+		m.alive = time.Time{}
 	}
 }
 

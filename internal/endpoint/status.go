@@ -63,9 +63,14 @@ func (p *pool) outlook() (lit, apart bool) {
 			away++
 		}
 		common = common && m.state != Refused
-		lit = lit || m.state == Healthy || m.state == Draining && time.Since(m.strained) < strainedFor
+		lit = lit || m.state == Healthy || m.overloaded()
 	}
 	return lit || common && away == 0, away >= cluster.Quorum(len(p.members))
+}
+
+// overloaded tells whether m drains since it has more to do than it can. One that starts is as slow, and of no use to anybody.
+func (m *member) overloaded() bool {
+	return m.state == Draining && !m.alive.IsZero() && time.Since(m.strained) < strainedFor
 }
 
 // StatesPath of the status server answers GET with States. With the query
