@@ -68,7 +68,7 @@ func BenchmarkOneMore(b *testing.B) {
 	b.ReportAllocs()
 	change := ""
 	for b.Loop() {
-		change = Compile(w, IPv4Only, before).Change(before)
+		change = Compile(w, IPv4Only, before).Change(before).String()
 	}
 	b.ReportMetric(float64(len(change)), "letters")
 }

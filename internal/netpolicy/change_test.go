@@ -25,7 +25,7 @@ func (k *kernel) load(script string) error {
 	for command := range strings.Lines(script) {
 		verb, rest, _ := strings.Cut(strings.TrimSpace(command), " ")
 		object, rest, _ := strings.Cut(rest, " ")
-		name, body, _ := strings.Cut(strings.TrimPrefix(strings.TrimPrefix(rest, IPv4Only.Table()), " "), " ")
+		name, body, _ := strings.Cut(strings.TrimPrefix(strings.TrimPrefix(rest, IPv4Only.Table().String()), " "), " ")
 		if err := k.do(verb+" "+object, name, body); err != nil {
 			return fmt.Errorf("%w: %s", err, command)
 		}
@@ -174,12 +174,12 @@ func TestRulesBeforeChangeNothing(t *testing.T) {
 	c := d.cluster()
 	for range 5_000 {
 		c = d.next(c)
-		w, was := c.world(t), before.Script()
+		w, was := c.world(t), before.Whole().String()
 		r := Compile(w, IPv4Only, before)
-		if want, got := Compile(w, IPv4Only, Rules{}).Script(), r.Script(); want != got {
+		if want, got := Compile(w, IPv4Only, Rules{}).Whole().String(), r.Whole().String(); want != got {
 			t.Fatalf("(-from nothing +from the rules before):\n%s\nafter\n%s", cmp.Diff(want, got), was)
 		}
-		if is := before.Script(); is != was {
+		if is := before.Whole().String(); is != was {
 			t.Fatalf("the rules before have changed (-was +is):\n%s", cmp.Diff(was, is))
 		}
 		before = r
@@ -190,13 +190,13 @@ func TestRulesBeforeChangeNothing(t *testing.T) {
 func TestRulesBeforeOfAnotherFamily(t *testing.T) {
 	w := wide()
 	w.Pods = append(w.Pods, Pod{Namespace: "shop", Address: netip.MustParseAddr("fd00::1"), Here: true})
-	if want, got := Compile(w, IPv6, Rules{}).Script(), Compile(w, IPv6, Compile(w, IPv4, Rules{})).Script(); want != got {
+	if want, got := Compile(w, IPv6, Rules{}).Whole().String(), Compile(w, IPv6, Compile(w, IPv4, Rules{})).Whole().String(); want != got {
 		t.Errorf("the script has %d letters, want %d", len(got), len(want))
 	}
 }
 
-// TestChangeLeadsToTheSameAsScript from whatever was there before.
-func TestChangeLeadsToTheSameAsScript(t *testing.T) {
+// TestChangeLeadsToTheSameAsWhole from whatever was there before.
+func TestChangeLeadsToTheSameAsWhole(t *testing.T) {
 	d := dice{rand.New(rand.NewPCG(1, 1)), IPv4Only}
 	var changed, replaced kernel
 	var before Rules
@@ -204,17 +204,17 @@ func TestChangeLeadsToTheSameAsScript(t *testing.T) {
 	for range 1_000 {
 		c = d.next(c)
 		r := Compile(c.world(t), IPv4Only, before)
-		change := r.Change(before)
+		change := r.Change(before).String()
 		if err := changed.load(change); err != nil {
-			t.Fatalf("%v\nin\n%s\nafter\n%s", err, change, before.Script())
+			t.Fatalf("%v\nin\n%s\nafter\n%s", err, change, before.Whole().String())
 		}
-		if err := replaced.load(r.Script()); err != nil {
-			t.Fatalf("%v\nin\n%s", err, r.Script())
+		if err := replaced.load(r.Whole().String()); err != nil {
+			t.Fatalf("%v\nin\n%s", err, r.Whole().String())
 		}
 		if diff := cmp.Diff(replaced, changed, cmp.AllowUnexported(kernel{})); diff != "" {
-			t.Fatalf("the kernel's state (-by Script +by Change):\n%s\nafter\n%s", diff, change)
+			t.Fatalf("the kernel's state (-by Whole +by Change):\n%s\nafter\n%s", diff, change)
 		}
-		if again := Compile(c.world(t), IPv4Only, Rules{}).Change(r); again != "" {
+		if again := Compile(c.world(t), IPv4Only, Rules{}).Change(r).String(); again != "" {
 			t.Fatalf("nothing changes, but is loaded:\n%s", again)
 		}
 		before = r
@@ -223,7 +223,7 @@ func TestChangeLeadsToTheSameAsScript(t *testing.T) {
 
 // TestOneMorePodIsElementsOnly: no rule changes for it, so it costs little in a large table.
 func TestOneMorePodIsElementsOnly(t *testing.T) {
-	change := Compile(large(1001), IPv4Only, Rules{}).Change(Compile(large(1000), IPv4Only, Rules{}))
+	change := Compile(large(1001), IPv4Only, Rules{}).Change(Compile(large(1000), IPv4Only, Rules{})).String()
 	if change == "" {
 		t.Fatal("nothing changes")
 	}
@@ -249,12 +249,12 @@ func wide() World {
 
 // TestManyPeersAndPorts are no rule for each pair of them: who may write one policy could have all machines load none.
 func TestManyPeersAndPorts(t *testing.T) {
-	if rules := strings.Count(Compile(wide(), IPv4Only, Rules{}).Script(), "add rule"); rules > 2100 {
+	if rules := strings.Count(Compile(wide(), IPv4Only, Rules{}).Whole().String(), "add rule"); rules > 2100 {
 		t.Errorf("1,000 peers and 1,000 ports are %d rules", rules)
 	}
 }
 
-// TestTwoPodsOfOneAddress are there for a moment when one is deleted and the other has come. nft takes a key of a map
+// TestTwoPodsOfOneAddress are there for a moment when one is deleted and the other has come. The kernel takes a key of a map
 // once only.
 func TestTwoPodsOfOneAddress(t *testing.T) {
 	address := netip.MustParseAddr("10.0.0.1")
@@ -265,7 +265,7 @@ func TestTwoPodsOfOneAddress(t *testing.T) {
 			PolicySpec{PolicyTypes: []string{"Ingress"}, Ingress: []Rule{{From: []Peer{{NamespaceSelector: &Selector{}}}}}},
 		})
 	}
-	if err := new(kernel).load(Compile(w, IPv4Only, Rules{}).Script()); err != nil {
+	if err := new(kernel).load(Compile(w, IPv4Only, Rules{}).Whole().String()); err != nil {
 		t.Error(err)
 	}
 }
@@ -283,7 +283,7 @@ func TestLongSelectors(t *testing.T) {
 		Policies: []Policy{{Metadata{Namespace: "shop", Name: "long"}, PolicySpec{PolicyTypes: []string{"Ingress"}, Ingress: []Rule{{From: peers}}}}},
 	}, IPv4Only, Rules{})
 
-	if err := new(kernel).load(r.Script()); err != nil {
+	if err := new(kernel).load(r.Whole().String()); err != nil {
 		t.Error(err)
 	}
 	if got := r.chains["ingress/shop/long"]; len(got) != 2 || got[0].pods == got[1].pods {
@@ -303,10 +303,10 @@ add chain inet kuorum-policy egress-pods/shop/long-long-long-long-long-long-long
 add chain inet kuorum-policy egress-ports/shop/web/0
 add chain inet kuorum-policy egress/shop/long-long-long-long-long-long-long-long-long-long-long-long-long-long-l_98f74a8bbc283e48
 add chain inet kuorum-policy egress/shop/web
-add chain inet kuorum-policy sources { type filter hook prerouting priority raw; policy accept; }
-add chain inet kuorum-policy egress { type filter hook forward priority filter; policy accept; }
-add chain inet kuorum-policy egress-node { type filter hook input priority filter; policy accept; }
-add chain inet kuorum-policy ingress { type filter hook forward priority filter + 1; policy accept; }
+add chain inet kuorum-policy sources { type filter hook prerouting priority -300; policy accept; }
+add chain inet kuorum-policy egress { type filter hook forward priority 0; policy accept; }
+add chain inet kuorum-policy egress-node { type filter hook input priority 0; policy accept; }
+add chain inet kuorum-policy ingress { type filter hook forward priority 1; policy accept; }
 add rule inet kuorum-policy sources iifname != "veth*" accept
 add rule inet kuorum-policy sources meta nfproto ipv6 drop
 add rule inet kuorum-policy sources ip saddr 0.0.0.0 drop
@@ -328,7 +328,8 @@ add rule inet kuorum-policy egress-ports/shop/web/0 udp dport 53 accept
 add rule inet kuorum-policy egress-ports/shop/web/0 tcp dport 1000-2000 accept
 add rule inet kuorum-policy egress-ports/shop/web/0 meta l4proto sctp accept
 add rule inet kuorum-policy egress/shop/web ip daddr @pods/team-notin-a-b/app-web_2046b21193580d44 jump egress-ports/shop/web/0
-add rule inet kuorum-policy egress/shop/web ip daddr 10.0.0.0/8 ip daddr != { 10.1.0.0/16 } jump egress-ports/shop/web/0
+add rule inet kuorum-policy egress/shop/web ip daddr 10.0.0.0/16 jump egress-ports/shop/web/0
+add rule inet kuorum-policy egress/shop/web ip daddr 10.2.0.0-10.255.255.255 jump egress-ports/shop/web/0
 add element inet kuorum-policy egress-pods { 10.0.0.1 : goto egress-pods/shop/long-long-long-long-long-long-long-long-long-long-long-long-long-l_ff9c924f982780a4 }
 add element inet kuorum-policy itself { 10.0.0.1 . 10.0.0.1 }
 add element inet kuorum-policy pods/team-notin-a-b/app-web_2046b21193580d44 { 10.0.0.1, 10.0.0.2 }
@@ -343,14 +344,14 @@ add map ip6 kuorum-policy ingress-pods { type ipv6_addr : verdict; }
 add set ip6 kuorum-policy itself { type ipv6_addr . ipv6_addr; }
 add chain ip6 kuorum-policy egress-pods/blog/elsewhere
 add chain ip6 kuorum-policy egress/blog/elsewhere
-add chain ip6 kuorum-policy sources { type filter hook prerouting priority raw; policy accept; }
-add chain ip6 kuorum-policy egress { type filter hook forward priority filter; policy accept; }
-add chain ip6 kuorum-policy egress-node { type filter hook input priority filter; policy accept; }
-add chain ip6 kuorum-policy ingress { type filter hook forward priority filter + 1; policy accept; }
+add chain ip6 kuorum-policy sources { type filter hook prerouting priority -300; policy accept; }
+add chain ip6 kuorum-policy egress { type filter hook forward priority 0; policy accept; }
+add chain ip6 kuorum-policy egress-node { type filter hook input priority 0; policy accept; }
+add chain ip6 kuorum-policy ingress { type filter hook forward priority 1; policy accept; }
 add rule ip6 kuorum-policy sources iifname != "veth*" accept
-add rule ip6 kuorum-policy sources ip6 saddr fe80::/10 icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert } accept
+add rule ip6 kuorum-policy sources ip6 saddr fe80::/10 icmpv6 type 135-136 accept
 add rule ip6 kuorum-policy sources ip6 saddr fe80::/10 drop
-add rule ip6 kuorum-policy egress-node icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert } accept
+add rule ip6 kuorum-policy egress-node icmpv6 type 135-136 accept
 add rule ip6 kuorum-policy sources ip6 saddr :: drop
 add rule ip6 kuorum-policy sources udp dport 8472 fib daddr oifname != "flannel*" fib daddr oifname != "veth*" drop
 add rule ip6 kuorum-policy sources fib saddr . iif oif missing drop
@@ -368,8 +369,8 @@ add element ip6 kuorum-policy egress-pods { fd00::1 : goto egress-pods/blog/else
 add element ip6 kuorum-policy itself { fd00::1 . fd00::1 }
 `
 
-// TestScriptReadsWell: people look at the table when a connection fails.
-func TestScriptReadsWell(t *testing.T) {
+// TestRulesReadWell: people look at the table when a connection fails.
+func TestRulesReadWell(t *testing.T) {
 	web := Selector{MatchLabels: map[string]string{"app": "web"}}
 	long := strings.Repeat("long-", 40)
 	w := World{
@@ -391,15 +392,15 @@ func TestScriptReadsWell(t *testing.T) {
 			{Metadata{Namespace: "blog", Name: "elsewhere"}, PolicySpec{PolicyTypes: []string{"Egress"}}},
 		},
 	}
-	if diff := cmp.Diff(wellRead, Compile(w, IPv4Only, Rules{}).Script()); diff != "" {
+	if diff := cmp.Diff(wellRead, Compile(w, IPv4Only, Rules{}).Whole().String()); diff != "" {
 		t.Errorf("the script (-want +got):\n%s", diff)
 	}
 	// Where pods have IPv6 that is left to the other table.
-	if diff := cmp.Diff(strings.Replace(wellRead, "add rule inet kuorum-policy sources meta nfproto ipv6 drop\n", "", 1), Compile(w, IPv4, Rules{}).Script()); diff != "" {
+	if diff := cmp.Diff(strings.Replace(wellRead, "add rule inet kuorum-policy sources meta nfproto ipv6 drop\n", "", 1), Compile(w, IPv4, Rules{}).Whole().String()); diff != "" {
 		t.Errorf("the script beside that of IPv6 (-want +got):\n%s", diff)
 	}
 	w.Policies = w.Policies[2:]
-	if diff := cmp.Diff(wellReadSix, Compile(w, IPv6, Rules{}).Script()); diff != "" {
+	if diff := cmp.Diff(wellReadSix, Compile(w, IPv6, Rules{}).Whole().String()); diff != "" {
 		t.Errorf("the script of IPv6 (-want +got):\n%s", diff)
 	}
 }

@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"maps"
 	"slices"
+
+	"kuorum/internal/nftable"
 )
 
 // Compile makes the rules of a machine for a family. A peer whose addresses are of the other one is nobody. An address that two pods
@@ -27,17 +29,18 @@ func Compile(w World, f Family, before Rules) Rules {
 	selections := r.selecting(w.Policies)
 	r.adopt(selections, before)
 	var itself []string
+	address := f.ip().Source()
 	for _, d := range directions() {
 		var leads []string
-		for address, chain := range r.isolate(d, selections, before) {
-			itself = append(itself, address+" . "+address)
-			leads = append(leads, address+" : goto "+chain)
+		for pod, chain := range r.isolate(d, selections, before) {
+			itself = append(itself, pod+" . "+pod)
+			leads = append(leads, pod+" : goto "+chain)
 		}
 		slices.Sort(leads)
-		r.sets[d.name+"-pods"] = set{kind: "map " + f.address() + " : verdict", elements: leads}
+		r.sets[d.name+"-pods"] = set{nftable.Set{Key: []nftable.Field{address}, Leads: true}, leads}
 	}
 	slices.Sort(itself)
-	r.sets["itself"] = set{kind: "set " + f.address() + " . " + f.address(), elements: slices.Compact(itself)}
+	r.sets["itself"] = set{nftable.Set{Key: []nftable.Field{address, address}}, slices.Compact(itself)}
 	return r
 }
 
@@ -126,7 +129,7 @@ func (r Rules) isolate(d direction, selections []selection, before Rules) map[st
 func asking(d direction, namespace string, policies []string) []line {
 	lines := make([]line, 0, len(policies)+1)
 	for _, name := range policies {
-		lines = append(lines, line{verdict: "jump " + chainName(d.name, namespace, name)})
+		lines = append(lines, line{verdict: verdict(chainName(d.name, namespace, name))})
 	}
-	return append(lines, line{verdict: "drop"})
+	return append(lines, line{verdict: drop})
 }

@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"kuorum/internal/nftable"
 )
 
 // located is a pod with its address as nft writes it.
@@ -138,17 +140,20 @@ func (s selected) set(of census, f Family) set {
 			elements = append(elements, p.address)
 		}
 	}
-	return set{"set " + f.address(), s.String(), slices.Compact(elements)}
+	return set{nftable.Set{Key: []nftable.Field{f.ip().Source()}, Comment: s.String()}, slices.Compact(elements)}
 }
 
 // namedPort is the addresses and ports that pods, on all machines, call port. Both directions
 // share it: either way it is the destination that has the name.
-type namedPort struct{ protocol, port string }
+type namedPort struct {
+	protocol nftable.Protocol
+	port     string
+}
 
-func (n namedPort) name() string { return "ports/" + n.protocol + "/" + n.port }
+func (n namedPort) name() string { return "ports/" + n.protocol.String() + "/" + n.port }
 
 func (n namedPort) is(p NamedPort) bool {
-	return p.Name == n.port && strings.EqualFold(p.Protocol, n.protocol)
+	return p.Name == n.port && strings.EqualFold(p.Protocol, n.protocol.String())
 }
 
 func (n namedPort) has(p *located, _ census) bool { return slices.ContainsFunc(p.Ports, n.is) }
@@ -163,5 +168,5 @@ func (n namedPort) set(of census, f Family) set {
 		}
 	}
 	slices.Sort(elements)
-	return set{kind: "set " + f.address() + " . inet_service", elements: slices.Compact(elements)}
+	return set{nftable.Set{Key: []nftable.Field{f.ip().Destination(), n.protocol.Port()}}, slices.Compact(elements)}
 }

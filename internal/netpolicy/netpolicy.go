@@ -63,7 +63,7 @@ type IPBlock struct {
 type Port struct {
 	Protocol string `json:"protocol"` // TCP, UDP or SCTP; empty: TCP
 	Port     any    `json:"port"`     // nil, a number (float64) or a name (string)
-	EndPort  int    `json:"endPort"`
+	EndPort  uint16 `json:"endPort"`
 }
 
 // Selector means objects by their labels. An empty one means all.

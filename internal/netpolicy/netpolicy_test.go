@@ -7,6 +7,8 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+
+	"kuorum/internal/nftable"
 )
 
 // lets is what the kernel does with a packet that begins a connection.
@@ -20,24 +22,23 @@ func (r Rules) lets(p packet) bool {
 func (r Rules) passes(isolated string, pod netip.Addr, p packet) bool {
 	for _, element := range r.sets[isolated].elements {
 		if chain, ok := strings.CutPrefix(element, pod.String()+" : goto "); ok {
-			return r.verdict(chain, p) != "drop"
+			return r.verdict(chain, p) != drop
 		}
 	}
 	return true
 }
 
 // verdict is accept, drop, or nothing if the chain has none for the packet.
-func (r Rules) verdict(chain string, p packet) string {
+func (r Rules) verdict(chain string, p packet) verdict {
 	for _, l := range r.chains[chain] {
 		if !r.matches(l, p) {
 			continue
 		}
-		verdict := l.verdict
-		if next, ok := strings.CutPrefix(verdict, "jump "); ok {
-			verdict = r.verdict(next, p)
+		if l.verdict == accept || l.verdict == drop {
+			return l.verdict
 		}
-		if verdict != "" {
-			return verdict
+		if v := r.verdict(string(l.verdict), p); v != "" {
+			return v
 		}
 	}
 	return ""
@@ -45,16 +46,15 @@ func (r Rules) verdict(chain string, p packet) string {
 
 func (r Rules) matches(l line, p packet) bool {
 	other := p.to
-	if l.side == "saddr" {
+	if l.source {
 		other = p.from
 	}
 	has := func(set, element string) bool { return slices.Contains(r.sets[set].elements, element) }
 	switch {
 	case l.pods != "" && !has(l.pods, other.String()),
-		l.block.IsValid() && !l.block.Contains(other),
-		slices.ContainsFunc(l.except, func(part netip.Prefix) bool { return part.Contains(other) }),
-		l.protocol != "" && l.protocol != strings.ToLower(p.protocol),
-		l.first != 0 && (p.port < l.first || p.port > l.last):
+		l.block.First.IsValid() && (other.Less(l.block.First) || l.block.Last.Less(other)),
+		l.protocol != 0 && !strings.EqualFold(l.protocol.String(), p.protocol),
+		l.first != 0 && (p.port < int(l.first) || p.port > int(l.last)):
 		return false
 	}
 	return l.named == "" || has(l.named, p.to.String()+" . "+strconv.Itoa(p.port))
@@ -70,7 +70,7 @@ func judge(t *testing.T, d dice, packets int) (passed int) {
 		p := d.packet(c)
 		want := c.allows(p)
 		if got := r.lets(p); got != want {
-			t.Fatalf("%+v passes: %v, want %v, in\n%+v\nwith the rules\n%s", p, got, want, w, r.Script())
+			t.Fatalf("%+v passes: %v, want %v, in\n%+v\nwith the rules\n%s", p, got, want, w, r.Whole())
 		}
 		if want {
 			passed++
@@ -115,6 +115,41 @@ func TestPodOfAnUnknownNamespace(t *testing.T) {
 	w.Namespaces["guest"] = map[string]string{"kubernetes.io/metadata.name": "guest"}
 	if !Compile(w, IPv4Only, Rules{}).lets(packet{guest, db, "TCP", 80}) {
 		t.Error("it is not let in when its namespace is known")
+	}
+}
+
+// TestRangesAreWhatExceptionsLeave, address by address, at both ends of all addresses. Exceptions overlap, and some lie
+// beside their block, which the API would refuse.
+func TestRangesAreWhatExceptionsLeave(t *testing.T) {
+	random := rand.New(rand.NewPCG(3, 3))
+	for range 5_000 {
+		end := byte(255 * random.IntN(2))
+		at := func(i int) netip.Addr { return netip.AddrFrom4([4]byte{end, end, end, end ^ byte(i)}) }
+		prefix := func(least int) string { return netip.PrefixFrom(at(random.IntN(32)), least+random.IntN(5)).String() }
+		b := IPBlock{CIDR: prefix(26)}
+		for range random.IntN(6) {
+			b.Except = append(b.Except, prefix(28))
+		}
+		ranges := b.ranges(IPv4)
+		for i := range 128 {
+			within := func(cidr string) bool { return netip.MustParsePrefix(cidr).Contains(at(i)) }
+			has := func(r nftable.Range) bool { return !at(i).Less(r.First) && !r.Last.Less(at(i)) }
+			if want := within(b.CIDR) && !slices.ContainsFunc(b.Except, within); slices.ContainsFunc(ranges, has) != want {
+				t.Fatalf("%v is %v, which has %s: %v", b, ranges, at(i), !want)
+			}
+		}
+	}
+}
+
+// TestUnknownProtocolLetsNothingThrough, rather than everything.
+func TestUnknownProtocolLetsNothingThrough(t *testing.T) {
+	db := netip.MustParseAddr("10.0.0.1")
+	w := World{
+		Pods:     []Pod{{Namespace: "shop", Name: "db", Address: db, Here: true}},
+		Policies: []Policy{{Metadata{Namespace: "shop", Name: "db"}, PolicySpec{PolicyTypes: []string{"Ingress"}, Ingress: []Rule{{Ports: []Port{{Protocol: "DCCP"}}}}}}},
+	}
+	if Compile(w, IPv4Only, Rules{}).lets(packet{db.Next(), db, "TCP", 80}) {
+		t.Error("TCP is let in")
 	}
 }
 

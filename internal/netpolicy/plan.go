@@ -1,27 +1,27 @@
 package netpolicy
 
 import (
-	"cmp"
 	"net/netip"
 	"reflect"
 	"slices"
 	"strconv"
-	"strings"
+
+	"kuorum/internal/nftable"
 )
 
 // direction is one of the two that a policy may be for, each with its own isolation.
 type direction struct {
-	name  string // what its chains begin with
-	kind  string // in PolicyTypes
-	side  string // where a packet has the address of the other end
-	rules func(PolicySpec) []Rule
-	peers func(Rule) []Peer
+	name   string // what its chains begin with
+	kind   string // in PolicyTypes
+	source bool   // whether the other end is a packet's source
+	rules  func(PolicySpec) []Rule
+	peers  func(Rule) []Peer
 }
 
 func directions() []direction {
 	return []direction{
-		{"egress", "Egress", "daddr", func(s PolicySpec) []Rule { return s.Egress }, func(r Rule) []Peer { return r.To }},
-		{"ingress", "Ingress", "saddr", func(s PolicySpec) []Rule { return s.Ingress }, func(r Rule) []Peer { return r.From }},
+		{"egress", "Egress", false, func(s PolicySpec) []Rule { return s.Egress }, func(r Rule) []Peer { return r.To }},
+		{"ingress", "Ingress", true, func(s PolicySpec) []Rule { return s.Ingress }, func(r Rule) []Peer { return r.From }},
 	}
 }
 
@@ -57,68 +57,93 @@ func (p *Policy) isolates(d direction) bool { return slices.Contains(p.Spec.Poli
 // the ports have a chain of their own, to which the peers lead: there is no line for each pair.
 func (p *plan) lines(d direction) (lines []line) {
 	for i, r := range d.rules(p.Spec) {
-		parties, services := p.parties(d.peers(r), d.side), p.services(r.Ports)
+		parties, services := p.parties(d, d.peers(r)), p.services(r.Ports)
 		if len(parties) > 1 && len(services) > 1 {
 			ports := chainName(d.name+"-ports", p.Metadata.Namespace, p.Metadata.Name, strconv.Itoa(i))
-			p.chains[ports] = pairs([]party{{}}, services, "accept")
-			lines = append(lines, pairs(parties, []traffic{{}}, "jump "+ports)...)
+			p.chains[ports] = pairs([]party{{}}, services, accept)
+			lines = append(lines, pairs(parties, []traffic{{}}, verdict(ports))...)
 			continue
 		}
-		lines = append(lines, pairs(parties, services, "accept")...)
+		lines = append(lines, pairs(parties, services, accept)...)
 	}
 	return lines
 }
 
-func pairs(parties []party, services []traffic, verdict string) (lines []line) {
+func pairs(parties []party, services []traffic, v verdict) (lines []line) {
 	for _, who := range parties {
 		for _, what := range services {
-			lines = append(lines, line{who, what, verdict})
+			lines = append(lines, line{who, what, v})
 		}
 	}
 	return lines
 }
 
 // parties are none where there are peers, but none that we can know.
-func (p *plan) parties(peers []Peer, side string) (parties []party) {
+func (p *plan) parties(d direction, peers []Peer) (parties []party) {
 	if len(peers) == 0 {
 		return []party{{}}
 	}
 	for _, peer := range peers {
 		if peer.IPBlock == nil {
-			parties = append(parties, party{side: side, pods: p.needs(meant(p.Metadata.Namespace, peer))})
+			parties = append(parties, party{source: d.source, pods: p.needs(meant(p.Metadata.Namespace, peer))})
 			continue
 		}
-		if block, except, ok := peer.IPBlock.ranges(p.family); ok {
-			parties = append(parties, party{side: side, block: block, except: except})
+		for _, block := range peer.IPBlock.ranges(p.family) {
+			parties = append(parties, party{source: d.source, block: block})
 		}
 	}
 	return parties
 }
 
-// ranges are not ok if one is of the other family: a block without one of its exceptions would be too large.
-func (b IPBlock) ranges(f Family) (block netip.Prefix, except []netip.Prefix, ok bool) {
+// ranges are what the exceptions leave of a block. They are none if any of it is of the other family: a block without one
+// of its exceptions would be too large.
+func (b IPBlock) ranges(f Family) []nftable.Range {
+	var all []nftable.Range
 	for _, text := range append([]string{b.CIDR}, b.Except...) {
 		p, err := netip.ParsePrefix(text)
 		if err != nil || !f.has(p.Addr()) {
-			return block, nil, false
+			return nil
 		}
-		except = append(except, p.Masked())
+		all = append(all, nftable.RangeOf(p))
 	}
-	return except[0], except[1:], true
+	return subtract(all[0], all[1:])
 }
 
-// services are what connections may lead to.
+// subtract cuts parts out of a range, and sorts them for that. They may overlap, and lie beside it.
+func subtract(rest nftable.Range, parts []nftable.Range) (left []nftable.Range) {
+	slices.SortFunc(parts, func(a, b nftable.Range) int { return a.First.Compare(b.First) })
+	for _, part := range parts {
+		if part.Last.Less(rest.First) || rest.Last.Less(part.First) {
+			continue
+		}
+		if rest.First.Less(part.First) {
+			left = append(left, nftable.Range{First: rest.First, Last: part.First.Prev()})
+		}
+		if !part.Last.Less(rest.Last) {
+			return left
+		}
+		rest.First = part.Last.Next()
+	}
+	return append(left, rest)
+}
+
+// services are what connections may lead to. A protocol that the API did not have when this was written leads nowhere.
 func (p *plan) services(ports []Port) (services []traffic) {
 	if len(ports) == 0 {
 		return []traffic{{}}
 	}
+	protocols := map[string]nftable.Protocol{"": nftable.TCP, "TCP": nftable.TCP, "UDP": nftable.UDP, "SCTP": nftable.SCTP}
 	for _, one := range ports {
-		t := traffic{protocol: strings.ToLower(cmp.Or(one.Protocol, "TCP"))}
+		protocol, known := protocols[one.Protocol]
+		if !known {
+			continue
+		}
+		t := traffic{protocol: protocol}
 		switch port := one.Port.(type) {
 		case string:
-			t.named = p.needs(namedPort{t.protocol, port})
+			t.named = p.needs(namedPort{protocol, port})
 		case float64:
-			t.first = int(port)
+			t.first = uint16(port)
 			t.last = max(t.first, one.EndPort)
 		}
 		services = append(services, t)

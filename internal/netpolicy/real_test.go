@@ -3,10 +3,8 @@
 package netpolicy
 
 import (
-	"errors"
 	"fmt"
 	"io"
-	"io/fs"
 	"math/rand/v2"
 	"net"
 	"net/netip"
@@ -19,7 +17,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"kuorum/internal/nftset"
+	"kuorum/internal/nftable"
 	"kuorum/internal/testnet"
 )
 
@@ -27,6 +25,14 @@ func TestMain(m *testing.M) {
 	os.Exit(testnet.Main(m, map[string]testnet.Role{"serve": serve, "ask": ask, "hear": hear, "say": say}))
 }
 
+func commit(t testing.TB, n testnet.Namespace, x nftable.Transaction) {
+	t.Helper()
+	if err := x.Commit(n.Descriptor()); err != nil {
+		t.Fatalf("%v\nin\n%.2000s", err, x)
+	}
+}
+
+// load is by nft.
 func load(t testing.TB, n testnet.Namespace, script string) {
 	t.Helper()
 	cmd := n.Command(t.Context(), "nft", "-f", "-")
@@ -47,46 +53,31 @@ func listed(t *testing.T, n testnet.Namespace) []string {
 	return append([]string{header}, slices.Sorted(strings.SplitSeq(body, "\n\n"))...)
 }
 
-// step brings the kernel from some rules to others as an agent does, and tells whether it has sent elements by netlink.
-func step(t testing.TB, n testnet.Namespace, before, r Rules) (byNetlink bool) {
-	t.Helper()
-	changes, only := r.Elements(before)
-	if !only {
-		load(t, n, r.Change(before))
-	} else if err := nftset.Apply(n.Descriptor(), r.family.Table(), changes); err != nil {
-		t.Fatalf("%v\nin\n%.2000s", err, r.Change(before))
-	}
-	return len(changes) > 0
-}
-
 // TestRealChange loads many worlds, one after the other. The kernel takes each step, and has the same as where
-// nft loaded the last one as a whole.
+// nft loaded the words for the last one as a whole.
 func TestRealChange(t *testing.T) {
 	for _, f := range []Family{IPv4Only, IPv6} {
 		d := dice{rand.New(rand.NewPCG(2, 2)), f}
 		changed, replaced := testnet.New(t).Namespace, testnet.New(t).Namespace
 		var before Rules
-		c, byNetlink := d.cluster(), 0
+		c := d.cluster()
 		for range 150 {
 			c = d.next(c)
 			r := Compile(c.world(t), f, Rules{})
-			if step(t, changed, before, r) {
-				byNetlink++
+			if err := r.Whole().Try(changed.Descriptor()); err != nil {
+				t.Fatalf("%v\nin\n%s", err, r.Whole())
 			}
-			load(t, replaced, r.Script())
+			commit(t, changed, r.Change(before))
+			load(t, replaced, r.Whole().String())
 			if diff := cmp.Diff(listed(t, replaced), listed(t, changed)); diff != "" {
-				t.Fatalf("the table (-by Script +by steps):\n%s\nafter\n%s", diff, r.Change(before))
+				t.Fatalf("the table (-by nft +by steps):\n%s\nafter\n%s", diff, r.Change(before))
 			}
 			before = r
-		}
-		if byNetlink < 5 {
-			t.Errorf("%s: only %d steps were of elements alone", f.Table(), byNetlink)
 		}
 	}
 }
 
-// TestRealManyElements: 1,500 pods come at once, and go. That is more than a socket sends
-// by itself. A step that does not fit what the kernel has changes nothing.
+// TestRealManyElements: 1,500 pods come at once, and go. That is more than a socket sends by itself.
 func TestRealManyElements(t *testing.T) {
 	w := large(2500)
 	w.Policies = w.Policies[:100]
@@ -94,47 +85,13 @@ func TestRealManyElements(t *testing.T) {
 	w.Pods = w.Pods[:1000]
 	few := Compile(w, IPv4Only, Rules{})
 	changed, replaced := testnet.New(t).Namespace, testnet.New(t).Namespace
-	same := func(r Rules) {
-		t.Helper()
-		load(t, replaced, r.Script())
+	commit(t, changed, few.Whole())
+	for _, r := range [][2]Rules{{few, many}, {many, few}} {
+		commit(t, changed, r[1].Change(r[0]))
+		load(t, replaced, r[1].Whole().String())
 		if !slices.Equal(listed(t, replaced), listed(t, changed)) {
 			t.Fatal("the table is not as nft makes it")
 		}
-	}
-	load(t, changed, few.Script())
-	for _, r := range [][2]Rules{{few, many}, {many, few}} {
-		if !step(t, changed, r[0], r[1]) {
-			t.Fatal("it is not elements alone")
-		}
-		same(r[1])
-	}
-	changes, _ := many.Elements(few)
-	changes = append(changes, nftset.Change{Set: "itself", Gone: []string{"192.0.2.1 . 192.0.2.1"}})
-	if err := nftset.Apply(changed.Descriptor(), IPv4Only.Table(), changes); !errors.Is(err, fs.ErrNotExist) {
-		t.Errorf("an element that is not there goes with %v", err)
-	}
-	same(few)
-}
-
-// TestRealLargeTransaction has more elements for one set than an attribute of netlink holds, and more messages than a socket has
-// room for the answers to.
-func TestRealLargeTransaction(t *testing.T) {
-	n, script := testnet.New(t).Namespace, "add table ip t\n"
-	changes := make([]nftset.Change, 1000)
-	for i := range changes {
-		changes[i] = nftset.Change{Set: fmt.Sprint("s", i), Come: []string{"192.0.2.1"}}
-		script += "add set ip t " + changes[i].Set + " { type ipv4_addr; }\n"
-	}
-	for i := range 10_000 {
-		changes[0].Come = append(changes[0].Come, fmt.Sprintf("10.0.%d.%d", i>>8, i&255))
-	}
-	load(t, n, script)
-	if err := nftset.Apply(n.Descriptor(), "ip t", changes); err != nil {
-		t.Fatal(err)
-	}
-	table := n.Run("nft", "list", "table", "ip", "t")
-	if one, each := strings.Count(table, " 10.0."), strings.Count(table, "192.0.2.1"); one != 10_000 || each != len(changes) {
-		t.Errorf("the first set has %d elements, and %d sets have theirs", one, each)
 	}
 }
 
@@ -260,7 +217,7 @@ func TestRealPackets(t *testing.T) {
 		{From: []Peer{{IPBlock: &IPBlock{"10.79.0.0/24", []string{"10.79.0.2/32"}}}}, Ports: []Port{{Port: 9000.0, EndPort: 9002}}},
 	}}}}
 	some := Compile(w, IPv4Only, Rules{})
-	load(t, machines["node"], some.Change(Rules{}))
+	commit(t, machines["node"], some.Change(Rules{}))
 	expect(t, machines, map[string]bool{
 		"client tcp 10.79.0.1:8080": true, "stranger tcp 10.79.0.1:8080": false, // a named port, for pods of the namespace
 		"client udp 10.79.0.1:53": true, "stranger udp 10.79.0.1:53": false, "client udp 10.79.0.1:54": false,
@@ -275,7 +232,7 @@ func TestRealPackets(t *testing.T) {
 		t.Fatal("there is no connection to keep")
 	}
 	w.Policies = []Policy{{Metadata{Namespace: "shop", Name: "nothing"}, PolicySpec{PolicyTypes: []string{"Ingress", "Egress"}}}}
-	load(t, machines["node"], Compile(w, IPv4Only, Rules{}).Change(some))
+	commit(t, machines["node"], Compile(w, IPv4Only, Rules{}).Change(some))
 	expect(t, machines, map[string]bool{
 		"client tcp 10.79.0.1:8080": false, "client tcp 169.254.1.1:8080": false, "stranger tcp 169.254.1.1:8080": true, // the node itself
 		"client tcp [fe80::1%eth0]:8080": false, "node tcp 10.79.0.1:8080": true, "web tcp 10.96.0.1:8080": true,
@@ -323,7 +280,7 @@ func TestRealForgery(t *testing.T) {
 	}}
 	machines := node(t, w.Pods)
 	w.Policies = []Policy{{Metadata{Namespace: "elsewhere", Name: "none"}, PolicySpec{PolicyTypes: []string{"Ingress"}}}}
-	load(t, machines["node"], Compile(w, IPv4Only, Rules{}).Script())
+	commit(t, machines["node"], Compile(w, IPv4Only, Rules{}).Whole())
 	forger := machines["forger"]
 	for _, address := range []string{"10.79.0.3", "203.0.113.1"} {
 		forger.Run("ip", "address", "add", address+"/32", "dev", "lo")
@@ -351,7 +308,7 @@ func TestRealForgery(t *testing.T) {
 	}
 }
 
-// TestRealManyExceptions: the kernel takes 128 expressions a rule.
+// TestRealManyExceptions are no one rule: the kernel takes 128 expressions for that.
 func TestRealManyExceptions(t *testing.T) {
 	var except []string
 	for i := range 130 {
@@ -363,5 +320,5 @@ func TestRealManyExceptions(t *testing.T) {
 			PolicyTypes: []string{"Egress"}, Egress: []Rule{{To: []Peer{{IPBlock: &IPBlock{"0.0.0.0/0", except}}}}},
 		}}},
 	}
-	load(t, testnet.New(t).Namespace, Compile(w, IPv4Only, Rules{}).Script())
+	commit(t, testnet.New(t).Namespace, Compile(w, IPv4Only, Rules{}).Whole())
 }

@@ -5,28 +5,56 @@ package netpolicy
 import (
 	"testing"
 
+	"kuorum/internal/nftable"
 	"kuorum/internal/testnet"
 )
 
-// BenchmarkRealLoad has a kernel without any rules keep 1,000 policies of 1,000 pods, from their compilation
-// to the end of nft.
+// ways runs a benchmark by netlink, as an agent loads rules, and by nft, each in a kernel without any rules.
+func ways(b *testing.B, run func(b *testing.B, send func(nftable.Transaction))) {
+	b.Helper()
+	b.Run("netlink", func(b *testing.B) {
+		n := testnet.New(b).Namespace
+		run(b, func(x nftable.Transaction) { commit(b, n, x) })
+	})
+	b.Run("nft", func(b *testing.B) {
+		n := testnet.New(b).Namespace
+		run(b, func(x nftable.Transaction) { load(b, n, x.String()) })
+	})
+}
+
+// BenchmarkRealLoad has a kernel keep 1,000 policies of 1,000 pods, from their compilation on.
 func BenchmarkRealLoad(b *testing.B) {
-	w, n := large(1000), testnet.New(b).Namespace
-	for b.Loop() {
-		load(b, n, Compile(w, IPv4Only, Rules{}).Script())
-	}
+	w := large(1000)
+	ways(b, func(b *testing.B, send func(nftable.Transaction)) {
+		for b.Loop() {
+			send(Compile(w, IPv4Only, Rules{}).Whole())
+		}
+	})
 }
 
 // BenchmarkRealOneMore is what a new pod waits for there: one comes, and goes again.
 func BenchmarkRealOneMore(b *testing.B) {
 	few, more := oneMore()
-	n := testnet.New(b).Namespace
-	has := Compile(few, IPv4Only, Rules{})
-	load(b, n, has.Script())
-	b.ResetTimer()
-	for b.Loop() {
-		next := Compile(more, IPv4Only, has)
-		step(b, n, has, next)
-		has, few, more = next, more, few
-	}
+	comeAndGo(b, few, more)
+}
+
+// BenchmarkRealFirstOfItsPolicy is the same for a pod that brings chains and a set with it.
+func BenchmarkRealFirstOfItsPolicy(b *testing.B) {
+	few := large(1000)
+	more := few
+	few.Pods = more.Pods[:999]
+	comeAndGo(b, few, more)
+}
+
+func comeAndGo(b *testing.B, few, more World) {
+	b.Helper()
+	ways(b, func(b *testing.B, send func(nftable.Transaction)) {
+		has := Compile(few, IPv4Only, Rules{})
+		send(has.Whole())
+		for w, other := more, few; b.Loop(); w, other = other, w {
+			next := Compile(w, IPv4Only, has)
+			send(next.Change(has))
+			has = next
+		}
+	})
 }

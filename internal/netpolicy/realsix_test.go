@@ -67,7 +67,7 @@ func TestRealIPv6(t *testing.T) {
 			To: []Peer{{IPBlock: &IPBlock{"fd00:79::/126", []string{"fd00:79::3/128"}}}},
 		}}}},
 	}
-	load(t, machines["node"], Compile(w, IPv6, Rules{}).Script())
+	commit(t, machines["node"], Compile(w, IPv6, Rules{}).Whole())
 	forget(machines)
 	expect(t, machines, map[string]bool{
 		"client tcp [fd00:79::1]:8080": true, "client tcp [fd00:79::1]:9000": false, "client tcp [fd00:79::3]:8080": false,

@@ -20,7 +20,6 @@ import (
 
 	"kuorum/internal/kubeapi"
 	"kuorum/internal/netpolicy"
-	"kuorum/internal/nftset"
 )
 
 func addr(s string) netip.Addr { return netip.MustParseAddr(s) }
@@ -152,7 +151,7 @@ func newPod(name, uid, node, address string) *corev1.Pod {
 // lines are rules: a line for each pod that policies speak of.
 type lines string
 
-func compile(w netpolicy.World, _ lines) lines {
+func (*machine) compile(w netpolicy.World, _ lines) lines {
 	if len(w.Policies) == 0 {
 		return ""
 	}
@@ -166,62 +165,49 @@ func compile(w netpolicy.World, _ lines) lines {
 	return lines(fmt.Sprintf("%d/%d: %s", len(w.Policies), len(w.Namespaces), strings.Join(all, ", ")))
 }
 
-func (l lines) Script() string { return "all=" + string(l) }
-
-func (l lines) Change(before lines) string {
-	return string(before) + "=" + string(l)
-}
-
-// Elements are never all that differs, where anything does.
-func (l lines) Elements(before lines) ([]nftset.Change, bool) { return nil, l == before }
-
-// noElements is netlink for rules that have none.
-func noElements(_ int, _ string, changes []nftset.Change) error {
-	if len(changes) > 0 {
-		return errors.New("no such set")
-	}
-	return nil
-}
-
-// emptied is what a machine has after nft flush table.
-const emptied = "emptied"
-
 // machine has the rules.
 type machine struct {
 	mu     sync.Mutex
 	rules  string
-	broken error // what nft says to every script
+	broken error // what the kernel says to every transaction
 	loads  int
 	looks  int
 }
 
-func (m *machine) nft(_ context.Context, script string, args ...string) (string, error) {
+func (m *machine) replace(rules lines) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if slices.Contains(args, "list") {
-		m.looks++
-		const other = "table inet other {\n\t" + netpolicy.Always + "\n}\n"
-		switch own := "table " + netpolicy.IPv4Only.Table() + " {\n\tchain sources {\n"; m.rules {
-		case "":
-			return other, nil
-		case emptied:
-			return own + "\t}\n}\n" + other, nil
-		default:
-			return own + "\t\t" + netpolicy.Always + "\n\t}\n}\n", nil
-		}
-	}
-	if args[0] == "-c" {
-		return "", m.broken
-	}
 	m.loads++
-	before, after, _ := strings.Cut(script, "=")
-	if before != "all" && before != m.rules {
-		return "", errors.New("no such table")
-	}
 	if m.broken == nil {
-		m.rules = after
+		m.rules = string(rules)
 	}
-	return "", m.broken
+	return m.broken
+}
+
+func (m *machine) change(before, next lines) error {
+	m.mu.Lock()
+	fits := m.rules == string(before)
+	m.mu.Unlock()
+	switch {
+	case before == next: // an empty transaction is not sent
+		return nil
+	case !fits:
+		return errors.New("no such table")
+	}
+	return m.replace(next)
+}
+
+func (m *machine) try(lines) error {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.broken
+}
+
+func (m *machine) emptied() bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.looks++
+	return m.rules == ""
 }
 
 func (m *machine) has(t *testing.T, want string) {
@@ -253,6 +239,6 @@ func newTestKeeper(t *testing.T, c *cluster, m *machine) (k *Keeper, log *string
 		Node: "here", DNS: addr("169.254.20.10"), Gate: Gate(filepath.Join(t.TempDir(), "pods")),
 		API: c, Log: slog.New(slog.NewTextHandler(log, nil)),
 	})
-	k.kernel = &table[lines]{name: netpolicy.IPv4Only.Table(), always: netpolicy.Always, compile: compile, nft: m.nft, netlink: noElements}
+	k.kernel = &table[lines]{loader: m}
 	return k, log
 }

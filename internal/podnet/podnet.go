@@ -1,5 +1,5 @@
 // Package podnet keeps the NetworkPolicies of a machine in its kernel: it hears of pods, namespaces
-// and policies from the API, and loads what netpolicy makes of them, with nft or by netlink. What is loaded
+// and policies from the API, and loads what netpolicy makes of them by netlink. What is loaded
 // goes on without this process, and without the API.
 //
 // No process of a pod runs before the pod's policies are loaded: the last CNI plugin of the machine
@@ -68,11 +68,11 @@ type Keeper struct {
 // kernel is what has the rules.
 type kernel interface {
 	// put has it keep the policies of w from now on, in one step.
-	put(ctx context.Context, w netpolicy.World) error
+	put(w netpolicy.World) error
 	// try tells why put would fail, and changes nothing.
-	try(ctx context.Context, w netpolicy.World) error
+	try(w netpolicy.World) error
 	// lost tells whether somebody has removed what was put; the next put brings all of it back.
-	lost(ctx context.Context) bool
+	lost() bool
 }
 
 // New makes a Keeper that Run starts.
@@ -179,7 +179,7 @@ func (k *Keeper) keep(ctx context.Context) {
 			continue
 		case <-look.C:
 			k.hear()
-			if k.kernel.lost(ctx) {
+			if k.kernel.lost() {
 				k.Log.Warn("somebody has removed the rules of the NetworkPolicies, they are loaded again")
 				k.poke()
 			}

@@ -51,7 +51,7 @@ func TestKeeperFollowsPodsForPoliciesOnly(t *testing.T) {
 		}
 		<-time.After(time.Minute)
 		if loads, looks := m.counts(); loads != 1 || looks != 0 {
-			t.Errorf("without policies it runs nft: %d loads, %d looks", loads, looks)
+			t.Errorf("without policies it speaks with the kernel: %d loads, %d looks", loads, looks)
 		}
 
 		c.put(policy("one"))
@@ -120,14 +120,12 @@ func TestLostRulesComeBack(t *testing.T) {
 		k, log := newTestKeeper(t, c, m)
 		keep(t, k)
 		<-time.After(time.Minute)
-		for _, left := range []string{"", emptied} { // nft flush ruleset, nft flush table
-			before, _ := m.counts()
-			m.set(left, nil)
-			<-time.After(lookEvery + 2*gather)
-			m.has(t, "1/0: a 10.244.1.2")
-			if after, _ := m.counts(); after != before+1 || !strings.Contains(log.String(), "somebody has removed") {
-				t.Errorf("%d loads, and it says: %s", after-before, log)
-			}
+		before, _ := m.counts()
+		m.set("", nil)
+		<-time.After(lookEvery + 2*gather)
+		m.has(t, "1/0: a 10.244.1.2")
+		if after, _ := m.counts(); after != before+1 || !strings.Contains(log.String(), "somebody has removed") {
+			t.Errorf("%d loads, and it says: %s", after-before, log)
 		}
 
 		// A change finds it out at once.
@@ -145,7 +143,7 @@ func TestLoadThatFailsIsTriedAgain(t *testing.T) {
 		keep(t, k)
 		soon()
 		soon()
-		m.set("as it was", errors.New("nft: no memory"))
+		m.set("as it was", errors.New("no memory"))
 		c.put(newPod("b", "2", "here", "10.244.1.3"))
 		for i := range 20 { // whatever comes meanwhile
 			soon()
@@ -198,7 +196,7 @@ func TestNewPodWaitsForItsPolicies(t *testing.T) {
 		refused("of the pod yet") // the old one of this name is there
 		m.has(t, "1/0: a 10.244.1.2")
 
-		m.set("", errors.New("nft: no memory"))
+		m.set("", errors.New("no memory"))
 		c.put(newPod("a", "new", "here", "")) // the API does not know its address
 		refused("no memory")
 		m.set("", nil)

@@ -14,8 +14,8 @@ import (
 	"kuorum/internal/netpolicy"
 )
 
-// refusal is a policy that nft does not take. It lets nothing through until it is another
-// one, or nft takes it: pods that somebody wanted to protect must not be open because of how.
+// refusal is a policy that the kernel does not take. It lets nothing through until it is another
+// one, or is taken: pods that somebody wanted to protect must not be open because of how.
 type refusal struct {
 	policy *netpolicy.Policy
 	why    error
@@ -33,7 +33,7 @@ func shut(p netpolicy.Policy) netpolicy.Policy {
 // load has the kernel keep the policies of w, which are those that are known. When it refuses them
 // all because of some, these are shut from now on, and an Event says so.
 func (k *Keeper) load(ctx context.Context, w netpolicy.World) error {
-	err := k.kernel.put(ctx, w)
+	err := k.kernel.put(w)
 	if err == nil || ctx.Err() != nil {
 		return err
 	}
@@ -42,7 +42,7 @@ func (k *Keeper) load(ctx context.Context, w netpolicy.World) error {
 	for i, p := range w.Policies {
 		without.Policies[i] = shut(p)
 	}
-	if k.kernel.try(ctx, without) != nil {
+	if k.kernel.try(without) != nil {
 		return err // it is none of the policies
 	}
 	refused := k.blame(ctx, w)
@@ -54,16 +54,16 @@ func (k *Keeper) load(ctx context.Context, w netpolicy.World) error {
 			w.Policies[i] = without.Policies[i]
 		}
 	}
-	if err := k.kernel.put(ctx, w); err != nil {
+	if err := k.kernel.put(w); err != nil {
 		return err
 	}
 	k.refuse(ctx, refused)
 	return nil
 }
 
-// blame finds the policies of w that nft does not take, by halves: one among a thousand takes twenty tries.
+// blame finds the policies of w that the kernel does not take, by halves: one among a thousand takes twenty tries.
 func (k *Keeper) blame(ctx context.Context, w netpolicy.World) map[id]refusal {
-	why := k.kernel.try(ctx, w)
+	why := k.kernel.try(w)
 	if why == nil || ctx.Err() != nil {
 		return nil
 	}
@@ -97,7 +97,7 @@ func (k *Keeper) refuse(ctx context.Context, refused map[id]refusal) {
 	}
 }
 
-// reconsider looks whether policies that are shut would be taken now: nft may be another, or have memory again.
+// reconsider looks whether policies that are shut would be taken now: the kernel may have a module more, or memory again.
 func (k *Keeper) reconsider(ctx context.Context) {
 	k.mu.Lock()
 	refused := maps.Clone(k.refused)
@@ -109,7 +109,7 @@ func (k *Keeper) reconsider(ctx context.Context) {
 	}
 	for which, r := range refused {
 		w.Policies = []netpolicy.Policy{*r.policy}
-		if k.kernel.try(ctx, w) != nil {
+		if ctx.Err() != nil || k.kernel.try(w) != nil {
 			continue
 		}
 		k.mu.Lock()

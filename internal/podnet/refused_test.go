@@ -1,7 +1,6 @@
 package podnet
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"strings"
@@ -23,20 +22,32 @@ type picky struct {
 	newer bool // it takes that too
 }
 
-func (p *picky) nft(ctx context.Context, script string, args ...string) (string, error) {
-	if args[0] == "list" {
-		return p.machine.nft(ctx, script, args...)
-	}
+func (p *picky) compile(w netpolicy.World, before netpolicy.Rules) netpolicy.Rules {
+	return netpolicy.Compile(w, netpolicy.IPv4Only, before)
+}
+
+func (p *picky) try(r netpolicy.Rules) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.tries++
-	if strings.Contains(script, "dport 666") && !p.newer || p.broken != nil {
-		return "", errors.Join(errors.New("nft: not supported"), p.broken)
+	if strings.Contains(r.Whole().String(), "dport 666") && !p.newer || p.broken != nil {
+		return errors.Join(errors.New("not supported"), p.broken)
 	}
-	if args[0] != "-c" {
-		p.rules = script
+	return nil
+}
+
+func (p *picky) replace(r netpolicy.Rules) error {
+	if err := p.try(r); err != nil {
+		return err
 	}
-	return "", nil
+	return p.machine.replace(lines(r.Whole().String()))
+}
+
+func (p *picky) change(before, next netpolicy.Rules) error {
+	if next.Change(before).String() == "" {
+		return nil
+	}
+	return p.replace(next)
 }
 
 // inbound lets everybody in at one port.
@@ -62,10 +73,7 @@ func TestRefusedPolicyLetsNothingThrough(t *testing.T) {
 		}
 		c.put(inbound("p7", 666), inbound("p70", 666))
 		k, log := newTestKeeper(t, c, &m.machine)
-		compile := func(w netpolicy.World, before netpolicy.Rules) netpolicy.Rules {
-			return netpolicy.Compile(w, netpolicy.IPv4Only, before)
-		}
-		k.kernel = &table[netpolicy.Rules]{name: netpolicy.IPv4Only.Table(), compile: compile, nft: m.nft, netlink: noElements}
+		k.kernel = &table[netpolicy.Rules]{loader: m}
 		keep(t, k)
 		soon()
 		rules := func(name, want string) {
@@ -86,7 +94,7 @@ func TestRefusedPolicyLetsNothingThrough(t *testing.T) {
 		if !strings.Contains(m.rules, "10.244.1.9 : goto ingress-pods/default/p7,") {
 			t.Error("the pod of a policy that is not taken is open")
 		}
-		if err := k.Err(); err == nil || !strings.Contains(err.Error(), "default/p70: nft: not supported; default/p7: nft: not supported") {
+		if err := k.Err(); err == nil || !strings.Contains(err.Error(), "default/p70: not supported; default/p7: not supported") {
 			t.Errorf("it says %v", err)
 		}
 		if len(c.events) != 2 || c.events[0].InvolvedObject.UID != "of-policy" || !strings.Contains(c.events[0].Message, "The kernel of here does not take this policy") {
@@ -113,7 +121,7 @@ func TestRefusedPolicyLetsNothingThrough(t *testing.T) {
 			t.Errorf("it still says %v", err)
 		}
 
-		// Somebody installs another nft.
+		// Somebody loads a module of the kernel.
 		c.put(inbound("p5", 666))
 		soon()
 		rules("p5", "")
@@ -123,7 +131,7 @@ func TestRefusedPolicyLetsNothingThrough(t *testing.T) {
 		<-time.After(reconsiderEvery + 2*gather)
 		rules("p5", "tcp dport 666 accept")
 		if err := k.Err(); err != nil || len(c.events) != 3 {
-			t.Errorf("with another nft it says %v, after %d events", err, len(c.events))
+			t.Errorf("with that module it says %v, after %d events", err, len(c.events))
 		}
 
 		// A kernel that takes nothing: it is none of the policies.

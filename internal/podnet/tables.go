@@ -7,7 +7,18 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"kuorum/internal/host"
 )
+
+// nftPatience is for the largest clusters on the slowest machines: most calls take milliseconds.
+const nftPatience = time.Minute
+
+func nft(ctx context.Context, script string, args ...string) (string, error) {
+	ctx, cancel := context.WithTimeout(ctx, nftPatience)
+	defer cancel()
+	return host.Nft(ctx, script, args...)
+}
 
 // writers are the components that keep tables of nftables, with what nft calls these. They write what has
 // changed, or all of it once in a while, and do not notice that somebody has removed it.

@@ -26,24 +26,16 @@ spec:
     ports: [{port: 53, protocol: UDP}]
 `
 
-// oddPort opens a port that pickyNft knows nothing of.
-const oddPort = `apiVersion: networking.k8s.io/v1
+// excessive would let everybody in at port 8080, and has more selectors than a node takes.
+func excessive() string {
+	return `apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata: {name: odd}
 spec:
   podSelector: {matchLabels: {friend: "no"}}
-  ingress: [{ports: [{port: 8080}, {port: 666}]}]
+  ingress: [{ports: [{port: 8080}]}, {from: [` + strings.Repeat("{podSelector: {}}, ", 1001) + `]}]
 `
-
-// pickyNft is an nft that is too old for some rule.
-const pickyNft = `#!/bin/sh
-case "$*" in
-*"-f -") script=$(cat) ;;
-*) exec /usr/sbin/nft "$@" ;;
-esac
-case "$script" in *"dport 666"*) echo "not supported" >&2; exit 1 ;; esac
-printf '%s\n' "$script" | /usr/sbin/nft "$@"
-`
+}
 
 // TestNetworkPolicies: who may speak with whom is kept on every node, for pods that run and for
 // those that come, whatever becomes of the agent, of the rules and of the API.
@@ -114,12 +106,15 @@ func TestNetworkPolicies(t *testing.T) {
 			t.Errorf("while an agent is frozen, the stranger reaches %q, and the friend %q", stranger, friend)
 		}
 	})
-	t.Run("a policy that nft refuses", func(t *testing.T) {
+	t.Run("a policy that is refused", func(t *testing.T) {
 		node, address, _ := strings.Cut(l.kubectl(t, "get", "pod", "stranger", "-o", "jsonpath={.spec.nodeName} {.status.podIP}"), " ")
-		const program = "/usr/local/sbin/nft"
-		l.on(t, node, "sh", "-c", "printf '%s' \"$1\" > "+program+" && chmod +x "+program, "sh", pickyNft)
-		defer l.on(t, node, "rm", program)
-		odd := fileOf(t, oddPort)
+		reaches := func() bool {
+			return try(t, "-c", l.name, "kubectl", "exec", "friend", "--", "/hello", "get", "http://"+address+":8080").code == 0
+		}
+		if !reaches() {
+			t.Fatal("the pod that it is to select cannot be reached before")
+		}
+		odd := fileOf(t, excessive())
 		l.kubectl(t, "apply", "-f", odd)
 		defer l.kubectl(t, "delete", "-f", odd)
 		eventually(t, 15*time.Second, func() error {
@@ -128,7 +123,7 @@ func TestNetworkPolicies(t *testing.T) {
 			}
 			return nil
 		})
-		if try(t, "-c", l.name, "kubectl", "exec", "friend", "--", "/hello", "get", "http://"+address+":8080").code == 0 {
+		if reaches() {
 			t.Error("the pod that it selects can be reached")
 		}
 		expect("with a policy that is refused", "friend", everybody)

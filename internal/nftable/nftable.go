@@ -1,0 +1,169 @@
+// Package nftable changes one table of nftables by netlink, in transactions. The program nft reads all chains and sets
+// of a table before it changes anything there: among 1,000 policies that takes 40 ms (ADR 0036).
+//
+// All that a Transaction does it can say in nft's words too. Tests hold the two against each other.
+package nftable
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/google/nftables"
+)
+
+const (
+	// room is for a whole transaction, which is one datagram, and for the kernel's answers to each of its messages, which are all
+	// written before one is read. It is a limit, and no memory is set aside.
+	room = 256 << 20
+	// patience is for the largest transactions on the slowest machines. It is also what one takes that the kernel gives up for want
+	// of memory: that sends one answer for all messages, and the library waits for the others.
+	patience = time.Minute
+)
+
+// Family says which packets a table sees.
+type Family string
+
+// The families, as nft calls them.
+const (
+	Inet Family = "inet" // those of IPv4 and of IPv6
+	IP6  Family = "ip6"
+)
+
+// Table names one.
+type Table struct {
+	Family Family
+	Name   string
+}
+
+// String is family and name, as nft wants them.
+func (t Table) String() string { return string(t.Family) + " " + t.Name }
+
+func (t Table) library() *nftables.Table {
+	if t.Family == IP6 {
+		return &nftables.Table{Family: nftables.TableFamilyIPv6, Name: t.Name}
+	}
+	return &nftables.Table{Family: nftables.TableFamilyINet, Name: t.Name}
+}
+
+// Transaction is commands for a table, which the kernel takes all or none of. It follows them in their order: what is referred to
+// must come before what refers to it, and go after. With a Table alone it has none.
+type Transaction struct {
+	Table    Table
+	commands []command
+}
+
+type command struct {
+	verb, rest string // in nft's words, before and after the table
+	queue      func(*nftables.Conn, *nftables.Table) error
+}
+
+func (x *Transaction) add(verb, rest string, queue func(*nftables.Conn, *nftables.Table)) {
+	x.commands = append(x.commands, command{verb, rest, func(conn *nftables.Conn, t *nftables.Table) error {
+		queue(conn, t)
+		return nil
+	}})
+}
+
+// String is a script for nft -f that does the same, a line a command.
+func (x Transaction) String() string {
+	var script strings.Builder
+	for _, c := range x.commands {
+		fmt.Fprintln(&script, strings.TrimSpace(c.verb+" "+x.Table.String()+" "+c.rest))
+	}
+	return script.String()
+}
+
+// AddTable makes the table, unless it is there.
+func (x *Transaction) AddTable() {
+	x.add("add table", "", func(conn *nftables.Conn, t *nftables.Table) { conn.AddTable(t) })
+}
+
+// DeleteTable removes the table and all that is in it, if it is there.
+func (x *Transaction) DeleteTable() {
+	x.AddTable() // to delete what is not there is an error
+	x.add("delete table", "", (*nftables.Conn).DelTable)
+}
+
+// Commit has the kernel follow the commands. network is a descriptor of a network namespace; 0: this process's. It needs
+// CAP_NET_ADMIN, and blocks while somebody else changes rules there. Where the kernel refuses a command nothing has changed,
+// and the error is of the first; where its answers are lost or late all may have.
+func (x Transaction) Commit(network int) error {
+	conn, err := connect(network)
+	if err != nil {
+		return err
+	}
+	t := x.Table.library()
+	for _, c := range x.commands {
+		if err := c.queue(conn, t); err != nil {
+			return fmt.Errorf("cannot %s in the table %s: %w", c.verb, x.Table, err)
+		}
+	}
+	switch err := cause(conn.Flush()); {
+	case errors.Is(err, fs.ErrNotExist):
+		return fmt.Errorf("cannot change the table %s: the kernel lacks a module of nftables, or what a command names: %w", x.Table, err)
+	case err != nil:
+		return fmt.Errorf("cannot change the table %s: %w", x.Table, err)
+	}
+	return nil
+}
+
+// Try tells why Commit would fail where the table is not there, and changes nothing: the commands go to a
+// table of another name, which is deleted in the same transaction. So no packet meets its rules.
+func (x Transaction) Try(network int) error {
+	trial := Transaction{Table{x.Table.Family, x.Table.Name + "-trial"}, slices.Clone(x.commands)}
+	trial.DeleteTable()
+	return trial.Commit(network)
+}
+
+// HasRules tells whether a chain has any; one that is not there, or whose table is not, has none. See Commit for network.
+func (t Table) HasRules(network int, chain string) (bool, error) {
+	conn, err := connect(network)
+	if err != nil {
+		return false, err
+	}
+	rules, err := conn.GetRules(t.library(), &nftables.Chain{Name: chain})
+	if err != nil {
+		return false, fmt.Errorf("cannot read the chain %s of the table %s: %w", chain, t, err)
+	}
+	return len(rules) > 0, nil
+}
+
+// cause is what the first of the library's errors comes to. It has one for each command that is refused, and
+// thousands may follow from one.
+func cause(err error) error {
+	for {
+		next := errors.Unwrap(err)
+		if all, ok := err.(interface{ Unwrap() []error }); ok {
+			next = all.Unwrap()[0]
+		}
+		if next == nil {
+			return err
+		}
+		err = next
+	}
+}
+
+// connect opens nothing yet: the library does for each request.
+func connect(network int) (*nftables.Conn, error) {
+	return nftables.New(nftables.WithNetNSFd(network), nftables.WithSockOptions(prepare))
+}
+
+// socket is what the library speaks through.
+type socket interface {
+	SetReadBuffer(bytes int) error
+	SetWriteBuffer(bytes int) error
+	SetDeadline(time.Time) error
+	Close() error
+}
+
+func prepare[S socket](s S) error {
+	err := errors.Join(s.SetWriteBuffer(room), s.SetReadBuffer(room), s.SetDeadline(time.Now().Add(patience)))
+	if err != nil {
+		_ = s.Close() // the library does not
+	}
+	return err
+}

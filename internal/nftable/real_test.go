@@ -1,0 +1,106 @@
+//go:build lab
+
+package nftable
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"strings"
+	"testing"
+
+	"kuorum/internal/testnet"
+)
+
+// That each term is what its words mean to nft is for netpolicy's TestRealChange, which has rules of all kinds.
+
+func TestMain(m *testing.M) { os.Exit(testnet.Main(m, nil)) }
+
+// friends is a table that lets in whose address is in a set.
+func friends(set string) Transaction {
+	x := Transaction{Table: Table{Inet, "t"}}
+	x.DeleteTable()
+	x.AddTable()
+	x.AddSet("friends", Set{Key: []Field{IPv4.Source()}})
+	x.AddElements("friends", []string{"192.0.2.1"})
+	x.AddBaseChain("in", Input, 0)
+	x.AddRule("in", In(set, IPv4.Source()), Accept())
+	return x
+}
+
+func commit(t *testing.T, n testnet.Namespace, x Transaction) {
+	t.Helper()
+	if err := x.Commit(n.Descriptor()); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// TestRealRefusal: where the kernel refuses a command it follows none, and thousands of refusals are told as one.
+func TestRealRefusal(t *testing.T) {
+	n := testnet.New(t).Namespace
+	commit(t, n, friends("friends"))
+	before := n.Run("nft", "list", "ruleset")
+	x := friends("friends")
+	x.AddElements("friends", []string{"192.0.2.2"})
+	for range 5000 {
+		x.AddRule("in", Jump("nowhere"))
+	}
+	if err := x.Commit(n.Descriptor()); !errors.Is(err, fs.ErrNotExist) || len(err.Error()) > 200 {
+		t.Errorf("rules that lead nowhere are added with %.1000v", err)
+	}
+	if after := n.Run("nft", "list", "ruleset"); after != before {
+		t.Errorf("the kernel has\n%.1000s\nand had\n%s", after, before)
+	}
+}
+
+// TestRealTry changes nothing, whether the kernel would take it or not.
+func TestRealTry(t *testing.T) {
+	n := testnet.New(t).Namespace
+	x := friends("friends")
+	x.AddElements("friends", []string{"192.0.2.2"})
+	commit(t, n, x)
+	before := n.Run("nft", "list", "ruleset")
+	for set, want := range map[string]error{"friends": nil, "strangers": fs.ErrNotExist} {
+		if err := friends(set).Try(n.Descriptor()); !errors.Is(err, want) {
+			t.Errorf("a rule for %s is tried with %v, want %v", set, err, want)
+		}
+		if after := n.Run("nft", "list", "ruleset"); after != before {
+			t.Errorf("after a rule for %s was tried the kernel has\n%s\nand had\n%s", set, after, before)
+		}
+	}
+}
+
+func TestRealHasRules(t *testing.T) {
+	n, x := testnet.New(t).Namespace, friends("friends")
+	for command, want := range map[string]bool{"list ruleset": true, "flush ruleset": false, "flush table inet t": false, "delete chain inet t in": false} {
+		commit(t, n, x)
+		n.Run("nft", command)
+		n.Run("nft", "add table inet other; add chain inet other in; add rule inet other in accept")
+		if has, err := x.Table.HasRules(n.Descriptor(), "in"); has != want || err != nil {
+			t.Errorf("after %s it has rules: %v (%v)", command, has, err)
+		}
+	}
+}
+
+// TestRealLargeTransaction has more elements for one set than an attribute of netlink holds, and more messages than a socket has
+// room for the answers to.
+func TestRealLargeTransaction(t *testing.T) {
+	const sets, elements = 1000, 10_000
+	n, x := testnet.New(t).Namespace, Transaction{Table: Table{Inet, "t"}}
+	x.AddTable()
+	for i := range sets {
+		x.AddSet(fmt.Sprint("s", i), Set{Key: []Field{IPv4.Source()}})
+		x.AddElements(fmt.Sprint("s", i), []string{"192.0.2.1"})
+	}
+	var many []string
+	for i := range elements {
+		many = append(many, fmt.Sprintf("10.0.%d.%d", i>>8, i&255))
+	}
+	x.AddElements("s0", many)
+	commit(t, n, x)
+	table := n.Run("nft", "list", "table", "inet", "t")
+	if one, each := strings.Count(table, " 10.0."), strings.Count(table, "192.0.2.1"); one != elements || each != sets {
+		t.Errorf("the first set has %d elements, and %d sets have theirs", one, each)
+	}
+}
