@@ -19,6 +19,8 @@ import (
 const (
 	askEvery    = 5 * time.Second // also how often a server looks whether its member lives
 	askPatience = 5 * time.Second
+	// watchAgain is far less than an API server takes to start: a server on an old disk must know of the others by then (ADR 0025).
+	watchAgain = 250 * time.Millisecond
 )
 
 // followSpec keeps the node's cluster.yaml, and what depends on it, as the
@@ -59,8 +61,6 @@ func (a *Agent) watchSpec(ctx context.Context) {
 	var following sync.WaitGroup
 	defer following.Wait()
 	following.Go(func() { a.keepUp(ctx, heard) })
-	tick := time.NewTicker(askEvery)
-	defer tick.Stop()
 	for {
 		if a.joined() && a.etcdRuns(ctx) {
 			err := a.server.members.Register.Follow(ctx, func(spec *cluster.Spec) {
@@ -77,7 +77,7 @@ func (a *Agent) watchSpec(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-tick.C:
+		case <-time.After(watchAgain):
 		}
 	}
 }

@@ -144,13 +144,11 @@ func (l lines) Write(line []byte) (int, error) {
 	return len(line), nil
 }
 
-// TestChangeIsTriedAgain: a server hears of each change once. One that it cannot write down, as
-// on a full disk, it follows as soon as it can, and says so meanwhile.
-func TestChangeIsTriedAgain(t *testing.T) {
-	t.Parallel()
-	r := newRoutes(t)
-	a, log := r.agent, make(lines, 100)
-	a.options.Log = slog.New(slog.NewTextHandler(log, nil))
+// watching has an agent follow its member until the test ends, and returns its log.
+func watching(t *testing.T, a *Agent) lines {
+	t.Helper()
+	log := make(lines, 100)
+	a.options.Log = slog.New(slog.NewTextHandler(log, &slog.HandlerOptions{Level: slog.LevelDebug}))
 	s, err := supervise.New(t.TempDir(), slog.New(slog.DiscardHandler), []supervise.Process{{Name: "etcd", Path: "/bin/sleep", Args: []string{"100"}}})
 	if err != nil {
 		t.Fatal(err)
@@ -167,6 +165,41 @@ func TestChangeIsTriedAgain(t *testing.T) {
 	})
 	tasks.Go(func() { _ = s.Run(running) }) // Stop tells
 	tasks.Go(func() { a.watchSpec(running) })
+	return log
+}
+
+// await reads up to a line that has these words.
+func (l lines) await(t *testing.T, limit time.Duration, words string) {
+	t.Helper()
+	late := time.After(limit)
+	for said := ""; !strings.Contains(said, words); {
+		select {
+		case said = <-l:
+		case <-late:
+			t.Fatalf("for %v it does not say %q", limit, words)
+		}
+	}
+}
+
+// TestLateMemberIsAskedAgainAtOnce: a server whose disk is from when it was alone hears of the others from its
+// member, which may take seconds to answer. Were its API server ready before, it would take the virtual IP.
+func TestLateMemberIsAskedAgainAtOnce(t *testing.T) {
+	t.Parallel()
+	a := newRoutes(t).agent
+	late, end := startEtcdIn(t, t.TempDir())
+	end()
+	a.server.members.Register = membership.NewRegister(late)
+	log := watching(t, a)
+	log.await(t, 20*time.Second, "cannot follow cluster.yaml")
+	log.await(t, askEvery-time.Second, "cannot follow cluster.yaml") // it has waited for an answer for a second of that
+}
+
+// TestChangeIsTriedAgain: a server hears of each change once. One that it cannot write down, as
+// on a full disk, it follows as soon as it can, and says so meanwhile.
+func TestChangeIsTriedAgain(t *testing.T) {
+	t.Parallel()
+	r := newRoutes(t)
+	a, log := r.agent, watching(t, r.agent)
 
 	inTheWay := filepath.Join(a.etc, "cluster.yaml")
 	if err := os.Mkdir(inTheWay, 0o700); err != nil {
@@ -176,15 +209,9 @@ func TestChangeIsTriedAgain(t *testing.T) {
 	if err := register.SetTimers(t.Context(), 20*time.Millisecond, 200*time.Millisecond); err != nil {
 		t.Fatal(err)
 	}
+	log.await(t, 20*time.Second, inTheWay)
 	limited, done := context.WithTimeout(t.Context(), 20*time.Second)
 	defer done()
-	for said := ""; !strings.Contains(said, inTheWay); {
-		select {
-		case said = <-log:
-		case <-limited.Done():
-			t.Fatal("it does not say that it cannot write the change down")
-		}
-	}
 	if !same(a.spec.Load(), r.spec) {
 		t.Error("it takes for done what it has not written down")
 	}
