@@ -10,18 +10,8 @@ import (
 	"io/fs"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/google/nftables"
-)
-
-const (
-	// room is for a whole transaction, which is one datagram, and for the kernel's answers to each of its messages, which are all
-	// written before one is read. It is a limit, and no memory is set aside.
-	room = 256 << 20
-	// patience is for the largest transactions on the slowest machines. It is also what one takes that the kernel gives up for want
-	// of memory: that sends one answer for all messages, and the library waits for the others.
-	patience = time.Minute
 )
 
 // Family says which packets a table sees.
@@ -89,20 +79,14 @@ func (x *Transaction) DeleteTable() {
 }
 
 // Commit has the kernel follow the commands. network is a descriptor of a network namespace; 0: this process's. It needs
-// CAP_NET_ADMIN, and blocks while somebody else changes rules there. Where the kernel refuses a command nothing has changed,
-// and the error is of the first; where its answers are lost or late all may have.
+// CAP_NET_ADMIN, and blocks while the kernel works on them, or on somebody else's there. Where the kernel refuses
+// a command nothing has changed, and the error is of the first.
 func (x Transaction) Commit(network int) error {
-	conn, err := connect(network)
-	if err != nil {
+	batch, err := x.batch()
+	if err != nil || len(batch) == 0 {
 		return err
 	}
-	t := x.Table.library()
-	for _, c := range x.commands {
-		if err := c.queue(conn, t); err != nil {
-			return fmt.Errorf("cannot %s in the table %s: %w", c.verb, x.Table, err)
-		}
-	}
-	switch err := cause(conn.Flush()); {
+	switch err := send(network, batch); {
 	case errors.Is(err, fs.ErrNotExist):
 		return fmt.Errorf("cannot change the table %s: the kernel lacks a module of nftables, or what a command names: %w", x.Table, err)
 	case err != nil:
@@ -121,49 +105,10 @@ func (x Transaction) Try(network int) error {
 
 // HasRules tells whether a chain has any; one that is not there, or whose table is not, has none. See Commit for network.
 func (t Table) HasRules(network int, chain string) (bool, error) {
-	conn, err := connect(network)
-	if err != nil {
-		return false, err
-	}
+	conn := &nftables.Conn{NetNS: network}
 	rules, err := conn.GetRules(t.library(), &nftables.Chain{Name: chain})
 	if err != nil {
 		return false, fmt.Errorf("cannot read the chain %s of the table %s: %w", chain, t, err)
 	}
 	return len(rules) > 0, nil
-}
-
-// cause is what the first of the library's errors comes to. It has one for each command that is refused, and
-// thousands may follow from one.
-func cause(err error) error {
-	for {
-		next := errors.Unwrap(err)
-		if all, ok := err.(interface{ Unwrap() []error }); ok {
-			next = all.Unwrap()[0]
-		}
-		if next == nil {
-			return err
-		}
-		err = next
-	}
-}
-
-// connect opens nothing yet: the library does for each request.
-func connect(network int) (*nftables.Conn, error) {
-	return nftables.New(nftables.WithNetNSFd(network), nftables.WithSockOptions(prepare))
-}
-
-// socket is what the library speaks through.
-type socket interface {
-	SetReadBuffer(bytes int) error
-	SetWriteBuffer(bytes int) error
-	SetDeadline(time.Time) error
-	Close() error
-}
-
-func prepare[S socket](s S) error {
-	err := errors.Join(s.SetWriteBuffer(room), s.SetReadBuffer(room), s.SetDeadline(time.Now().Add(patience)))
-	if err != nil {
-		_ = s.Close() // the library does not
-	}
-	return err
 }

@@ -7,7 +7,9 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
+	"runtime"
 	"strings"
+	"syscall"
 	"testing"
 
 	"kuorum/internal/testnet"
@@ -36,21 +38,34 @@ func commit(t *testing.T, n testnet.Namespace, x Transaction) {
 	}
 }
 
-// TestRealRefusal: where the kernel refuses a command it follows none, and thousands of refusals are told as one.
+// TestRealRefusal: where the kernel refuses a command it follows none, also if that is the last, or is not.
 func TestRealRefusal(t *testing.T) {
 	n := testnet.New(t).Namespace
 	commit(t, n, friends("friends"))
 	before := n.Run("nft", "list", "ruleset")
-	x := friends("friends")
-	x.AddElements("friends", []string{"192.0.2.2"})
-	for range 5000 {
-		x.AddRule("in", Jump("nowhere"))
-	}
-	if err := x.Commit(n.Descriptor()); !errors.Is(err, fs.ErrNotExist) || len(err.Error()) > 200 {
-		t.Errorf("rules that lead nowhere are added with %.1000v", err)
-	}
-	if after := n.Run("nft", "list", "ruleset"); after != before {
-		t.Errorf("the kernel has\n%.1000s\nand had\n%s", after, before)
+	for name, c := range map[string]struct {
+		add  func(*Transaction)
+		want error
+	}{
+		"the last":     {func(x *Transaction) { x.AddRule("in", Jump("nowhere")) }, fs.ErrNotExist},
+		"not the last": {func(x *Transaction) { x.AddRule("in", Jump("nowhere")); x.AddRule("in", Drop()) }, fs.ErrNotExist},
+		"all as a whole": {func(x *Transaction) { // a loop is found when all commands have been followed
+			x.AddChain("round")
+			x.AddRule("round", Jump("round"))
+			x.AddRule("in", Jump("round"))
+			x.AddRule("in", Drop())
+		}, syscall.EMLINK},
+	} {
+		x := friends("friends")
+		x.AddElements("friends", []string{"192.0.2.2"})
+		c.add(&x)
+		// Older kernels call a loop a loop.
+		if err := x.Commit(n.Descriptor()); !errors.Is(err, c.want) && !errors.Is(err, syscall.ELOOP) {
+			t.Errorf("%s is refused with %v, want %v", name, err, c.want)
+		}
+		if after := n.Run("nft", "list", "ruleset"); after != before {
+			t.Errorf("%s was refused, and the kernel has\n%s\nand had\n%s", name, after, before)
+		}
 	}
 }
 
@@ -84,7 +99,7 @@ func TestRealHasRules(t *testing.T) {
 }
 
 // TestRealLargeTransaction has more elements for one set than an attribute of netlink holds, and more messages than a socket has
-// room for the answers to.
+// room for by itself.
 func TestRealLargeTransaction(t *testing.T) {
 	const sets, elements = 1000, 10_000
 	n, x := testnet.New(t).Namespace, Transaction{Table: Table{Inet, "t"}}
@@ -102,5 +117,22 @@ func TestRealLargeTransaction(t *testing.T) {
 	table := n.Run("nft", "list", "table", "inet", "t")
 	if one, each := strings.Count(table, " 10.0."), strings.Count(table, "192.0.2.1"); one != elements || each != sets {
 		t.Errorf("the first set has %d elements, and %d sets have theirs", one, each)
+	}
+}
+
+// TestRealManyRefusals cost little: the library, were it to read the answers, would
+// join the text of each to those of all before it.
+func TestRealManyRefusals(t *testing.T) {
+	x := Transaction{Table: Table{Inet, "gone"}}
+	for range 10_000 {
+		x.AddRule("in", Accept())
+	}
+	network := testnet.New(t).Descriptor()
+	var before, after runtime.MemStats
+	runtime.ReadMemStats(&before)
+	err := x.Commit(network)
+	runtime.ReadMemStats(&after)
+	if spent := after.TotalAlloc - before.TotalAlloc; !errors.Is(err, fs.ErrNotExist) || spent > 500<<20 {
+		t.Errorf("rules for a table that is not there cost %d MiB, and end with %.200v", spent>>20, err)
 	}
 }

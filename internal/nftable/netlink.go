@@ -1,0 +1,68 @@
+package nftable
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"syscall"
+	"time"
+
+	"github.com/google/nftables"
+	"github.com/mdlayher/netlink"
+)
+
+const (
+	// room is for a whole batch, which is one datagram. It is a limit, and no memory is set aside.
+	room = 256 << 20
+	// patience is for an answer that the kernel has written by the time it has taken the batch.
+	patience = 10 * time.Second
+)
+
+// batch is the messages of the commands, between one that begins and one that ends the transaction; none without any.
+//
+// The library makes them, and is given a socket that only keeps them. With a real one it has each answered, and waits for that
+// in vain where the kernel gives all up with one answer, as for want of memory. And what it makes of many refusals takes
+// the square of their number in time.
+func (x Transaction) batch() (batch []netlink.Message, err error) {
+	conn := &nftables.Conn{TestDial: func(sent []netlink.Message) ([]netlink.Message, error) {
+		batch = append(batch, sent...)
+		return nil, io.EOF // no answer, and no error
+	}}
+	t := x.Table.library()
+	for _, c := range x.commands {
+		if err := c.queue(conn, t); err != nil {
+			return nil, fmt.Errorf("cannot %s in the table %s: %w", c.verb, x.Table, err)
+		}
+	}
+	if err := conn.Flush(); err != nil {
+		return nil, fmt.Errorf("cannot make the messages for the table %s: %w", x.Table, err)
+	}
+	return batch, nil
+}
+
+// send asks for an answer to the last command alone. Refusals come without asking, and in order, that of the
+// whole batch first: so the first answer tells how it went.
+func send(network int, batch []netlink.Message) error {
+	for i := range batch {
+		batch[i].Header.Flags &^= netlink.Acknowledge | netlink.Echo
+		batch[i].Header.PID = 0 // for the real socket's
+	}
+	batch[len(batch)-2].Header.Flags |= netlink.Acknowledge
+	socket, err := netlink.Dial(syscall.NETLINK_NETFILTER, &netlink.Config{NetNS: network})
+	if err != nil {
+		return err
+	}
+	defer func() { _ = socket.Close() }() // the answer has told all
+	// Refusals that find no room are to be dropped without a word: that word would come before the first of them.
+	if err := errors.Join(socket.SetWriteBuffer(room), socket.SetOption(netlink.NoENOBUFS, true)); err != nil {
+		return err
+	}
+	if _, err := socket.SendMessages(batch); err != nil {
+		return err
+	}
+	if err := socket.SetReadDeadline(time.Now().Add(patience)); err != nil {
+		return err
+	}
+	_, err = socket.Receive()
+	return err
+}
