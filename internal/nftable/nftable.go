@@ -1,5 +1,5 @@
 // Package nftable changes one table of nftables by netlink, in transactions. The program nft reads all chains and sets
-// of a table before it changes anything there: among 1,000 policies that takes 40 ms (ADR 0036).
+// of a table before it changes anything there: among 1,000 policies that takes up to 40 ms (ADR 0036).
 //
 // All that a Transaction does it can say in nft's words too. Tests hold the two against each other.
 package nftable
