@@ -8,6 +8,7 @@ import (
 	"io/fs"
 	"os"
 	"runtime"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -38,29 +39,31 @@ func commit(t *testing.T, n testnet.Namespace, x Transaction) {
 	}
 }
 
-// TestRealRefusal: where the kernel refuses a command it follows none, also if that is the last, or is not.
+// TestRealRefusal: where the kernel refuses a command it follows none, and tells so wherever that is among them.
 func TestRealRefusal(t *testing.T) {
 	n := testnet.New(t).Namespace
 	commit(t, n, friends("friends"))
 	before := n.Run("nft", "list", "ruleset")
+	missing := []error{fs.ErrNotExist}
 	for name, c := range map[string]struct {
 		add  func(*Transaction)
-		want error
+		want []error // one of them
 	}{
-		"the last":     {func(x *Transaction) { x.AddRule("in", Jump("nowhere")) }, fs.ErrNotExist},
-		"not the last": {func(x *Transaction) { x.AddRule("in", Jump("nowhere")); x.AddRule("in", Drop()) }, fs.ErrNotExist},
+		"the last":                 {func(x *Transaction) { x.AddRule("in", Jump("nowhere")) }, missing},
+		"not the last":             {func(x *Transaction) { x.AddRule("in", Jump("nowhere")); x.AddRule("in", Drop()) }, missing},
+		"an element that is to go": {func(x *Transaction) { x.DeleteElements("friends", []string{"192.0.2.3"}) }, missing},
 		"all as a whole": {func(x *Transaction) { // a loop is found when all commands have been followed
 			x.AddChain("round")
 			x.AddRule("round", Jump("round"))
 			x.AddRule("in", Jump("round"))
 			x.AddRule("in", Drop())
-		}, syscall.EMLINK},
+		}, []error{syscall.EMLINK, syscall.ELOOP}}, // by the kernel's age
 	} {
 		x := friends("friends")
 		x.AddElements("friends", []string{"192.0.2.2"})
 		c.add(&x)
-		// Older kernels call a loop a loop.
-		if err := x.Commit(n.Descriptor()); !errors.Is(err, c.want) && !errors.Is(err, syscall.ELOOP) {
+		err := x.Commit(n.Descriptor())
+		if !slices.ContainsFunc(c.want, func(want error) bool { return errors.Is(err, want) }) {
 			t.Errorf("%s is refused with %v, want %v", name, err, c.want)
 		}
 		if after := n.Run("nft", "list", "ruleset"); after != before {
