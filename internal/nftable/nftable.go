@@ -80,7 +80,7 @@ func (x *Transaction) DeleteTable() {
 
 // Commit has the kernel follow the commands. network is a descriptor of a network namespace; 0: this process's. It needs
 // CAP_NET_ADMIN, and blocks while the kernel works on them, or on somebody else's there. Where the kernel refuses
-// a command nothing has changed, and the error is of the first.
+// a command nothing has changed, and the error is of the first; where its answer cannot be read all may have.
 func (x Transaction) Commit(network int) error {
 	batch, err := x.batch()
 	if err != nil || len(batch) == 0 {
@@ -88,7 +88,7 @@ func (x Transaction) Commit(network int) error {
 	}
 	switch err := send(network, batch); {
 	case errors.Is(err, fs.ErrNotExist):
-		return fmt.Errorf("cannot change the table %s: the kernel lacks a module of nftables, or what a command names: %w", x.Table, err)
+		return fmt.Errorf("cannot change the table %s: the kernel lacks what a command names, or a module of nftables (kuorum doctor looks for those): %w", x.Table, err)
 	case err != nil:
 		return fmt.Errorf("cannot change the table %s: %w", x.Table, err)
 	}
