@@ -38,7 +38,7 @@ func BenchmarkRealOneMore(b *testing.B) {
 	comeAndGo(b, few, more)
 }
 
-// BenchmarkRealFirstOfItsPolicy is the same for a pod that brings chains and a set with it.
+// BenchmarkRealFirstOfItsPolicy is the same for a pod that brings chains with it.
 func BenchmarkRealFirstOfItsPolicy(b *testing.B) {
 	few := large(1000)
 	more := few
