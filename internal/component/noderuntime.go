@@ -65,6 +65,8 @@ disabled_plugins = [
   # Lowering oom_score_adj needs CAP_SYS_RESOURCE; without it every sandbox
   # would fail, so it is left alone there.
   restrict_oom_score_adj = %t
+  # As often as kubelet looks itself. Each second, the default, wakes every pod's shim.
+  stats_collect_period = '10s'
 
 [plugins.'io.containerd.cri.v1.runtime'.cni]
   bin_dirs = ['%s', '%s']
