@@ -39,6 +39,7 @@ const (
 	// in the node's network.
 	portDNSReady  = 6440
 	portFlannel   = 6439
+	portVXLAN     = 8472
 	portWireGuard = 51820
 )
 

@@ -20,8 +20,8 @@ func flannel(m Machine) Component {
 		six, args = fmt.Sprintf(`"EnableIPv6": true, "IPv6Network": %q, `, n.IPv6.Pods), []string{"--public-ipv6=" + m.IPv6}
 	}
 	switch n.Backend {
-	case "vxlan":
-		backend = `, "VNI": 1, "Port": 8472`
+	case cluster.BackendVXLAN:
+		backend = fmt.Sprintf(`, "VNI": 1, "Port": %d`, portVXLAN)
 		if m.IPv6 != "" { // flannel reckons with the header of IPv4, which is 20 bytes shorter
 			backend += fmt.Sprintf(`, "MTU": %d`, n.MTU-20)
 		}
@@ -45,6 +45,15 @@ func flannel(m Machine) Component {
 		Ready:       both(httpReady(flannelHealth()), fileReady(SubnetFile)),
 		StopTimeout: 5 * time.Second,
 	}
+}
+
+// VXLAN is the port of UDP at which nodes take the packets of each other's pods without asking who has sent them; 0 with
+// another backend.
+func VXLAN(spec *cluster.Spec) uint16 {
+	if spec.Spec.Network.Backend != cluster.BackendVXLAN {
+		return 0
+	}
+	return portVXLAN
 }
 
 // WireGuardKey is the node's own, below VarDir.

@@ -63,8 +63,8 @@ func Ports(spec *cluster.Spec, node cluster.Node) []Port {
 		list = append(list, Port{Network: "udp", Address: netip.AddrPortFrom(dns, 53), Program: "coredns"})
 	}
 	switch spec.Spec.Network.Backend {
-	case "vxlan":
-		list = append(list, Port{Network: "udp", Address: netip.AddrPortFrom(own, 8472), Program: "VXLAN"})
+	case cluster.BackendVXLAN:
+		list = append(list, Port{Network: "udp", Address: netip.AddrPortFrom(own, portVXLAN), Program: "VXLAN"})
 	case cluster.BackendWireGuard:
 		list = append(list, Port{Network: "udp", Address: netip.AddrPortFrom(own, portWireGuard), Program: "WireGuard"})
 	}

@@ -17,6 +17,9 @@ func (r Rules) Whole() nftable.Transaction {
 
 // Change is for a kernel that has the rules before: afterwards it has r. It is empty where nothing changes.
 func (r Rules) Change(before Rules) nftable.Transaction {
+	if len(before.sets) > 0 && r.vxlan != before.vxlan {
+		return r.Whole() // that is in the chains of base
+	}
 	x := nftable.Transaction{Table: r.family.Table()}
 	r.follow(&x, before)
 	return x
@@ -36,7 +39,7 @@ func (r Rules) follow(x *nftable.Transaction, before Rules) {
 	changed, gone := altered(r.chains, before.chains, sameLines), missing(before.chains, r.chains)
 	r.declare(x, before, changed)
 	if len(before.sets) == 0 {
-		base(x, r.family)
+		r.base(x)
 	}
 	r.fill(x, before, changed, gone)
 	for _, name := range gone {

@@ -310,8 +310,10 @@ add chain inet kuorum-policy ingress { type filter hook forward priority 1; poli
 add rule inet kuorum-policy sources iifname != "veth*" accept
 add rule inet kuorum-policy sources meta nfproto ipv6 drop
 add rule inet kuorum-policy sources ip saddr 0.0.0.0 drop
-add rule inet kuorum-policy sources udp dport 8472 fib daddr oifname != "flannel*" fib daddr oifname != "veth*" drop
 add rule inet kuorum-policy sources fib saddr . iif oif missing drop
+add rule inet kuorum-policy egress udp dport 8472 iifname "veth*" oifname != "veth*" oifname != "flannel*" drop
+add rule inet kuorum-policy egress-node udp dport 8472 iifname "veth*" drop
+add rule inet kuorum-policy egress-node udp dport 8472 iifname "flannel*" drop
 add rule inet kuorum-policy egress ct state established,related accept
 add rule inet kuorum-policy egress ip saddr . ip daddr @itself accept
 add rule inet kuorum-policy egress ip saddr vmap @egress-pods
@@ -353,8 +355,10 @@ add rule ip6 kuorum-policy sources ip6 saddr fe80::/10 icmpv6 type 135-136 accep
 add rule ip6 kuorum-policy sources ip6 saddr fe80::/10 drop
 add rule ip6 kuorum-policy egress-node icmpv6 type 135-136 accept
 add rule ip6 kuorum-policy sources ip6 saddr :: drop
-add rule ip6 kuorum-policy sources udp dport 8472 fib daddr oifname != "flannel*" fib daddr oifname != "veth*" drop
 add rule ip6 kuorum-policy sources fib saddr . iif oif missing drop
+add rule ip6 kuorum-policy egress udp dport 8472 iifname "veth*" oifname != "veth*" oifname != "flannel*" drop
+add rule ip6 kuorum-policy egress-node udp dport 8472 iifname "veth*" drop
+add rule ip6 kuorum-policy egress-node udp dport 8472 iifname "flannel*" drop
 add rule ip6 kuorum-policy egress ct state established,related accept
 add rule ip6 kuorum-policy egress ip6 saddr . ip6 daddr @itself accept
 add rule ip6 kuorum-policy egress ip6 saddr vmap @egress-pods
@@ -374,6 +378,7 @@ func TestRulesReadWell(t *testing.T) {
 	web := Selector{MatchLabels: map[string]string{"app": "web"}}
 	long := strings.Repeat("long-", 40)
 	w := World{
+		VXLAN:      8472,
 		Namespaces: map[string]map[string]string{"shop": {"kubernetes.io/metadata.name": "shop"}, "blog": {"kubernetes.io/metadata.name": "blog"}},
 		Pods: []Pod{
 			{Namespace: "shop", Name: "web-1", Labels: web.MatchLabels, Address: netip.MustParseAddr("10.0.0.1"), Here: true},

@@ -23,7 +23,7 @@ func Compile(w World, f Family, before Rules) Rules {
 		before = Rules{}
 	}
 	r := Rules{
-		family: f, sets: make(map[string]set, len(before.sets)), chains: make(map[string][]line, len(before.chains)),
+		family: f, vxlan: w.VXLAN, sets: make(map[string]set, len(before.sets)), chains: make(map[string][]line, len(before.chains)),
 		census: newCensus(w, f), plans: make(map[policyID]*plan, len(before.plans)),
 	}
 	selections := r.selecting(w.Policies)

@@ -100,6 +100,7 @@ type World struct {
 	Policies   []Policy
 	Pods       []Pod
 	Namespaces map[string]map[string]string // labels, by name
+	VXLAN      uint16                       // the port at which machines take the packets of each other's pods; 0: there is none
 }
 
 // mostSets is how many selectors and names of ports a policy may have. Each becomes a set of pods of all machines: who

@@ -37,7 +37,7 @@ func (c cluster) world(t testing.TB) World {
 	if err != nil {
 		t.Fatal(err)
 	}
-	w := World{Pods: c.pods, Namespaces: c.namespaces}
+	w := World{Pods: c.pods, Namespaces: c.namespaces, VXLAN: 8472}
 	if err := json.Unmarshal(text, &w.Policies); err != nil {
 		t.Fatal(err)
 	}

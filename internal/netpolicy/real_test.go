@@ -169,21 +169,27 @@ func expect(t *testing.T, machines map[string]testnet.Namespace, answers map[str
 	}
 }
 
+// beside is who has an address at a link of a node.
+type beside struct{ link, address string }
+
 // node is a machine with pods, each at a link of its own as the CNI plugin ptp makes it, and a Service like kube-proxy's
-// that leads to the first of them. The map has the node too.
-func node(t *testing.T, pods []Pod) map[string]testnet.Namespace {
+// that leads to the first of them. The map has the node too, and the others by their links.
+func node(t *testing.T, pods []Pod, others ...beside) map[string]testnet.Namespace {
 	t.Helper()
 	sw := testnet.New(t)
 	machines := map[string]testnet.Namespace{"node": sw.Namespace}
 	sw.Run("sysctl", "-w", "net.ipv4.ip_forward=1", "net.ipv4.conf.all.rp_filter=0", "net.ipv4.conf.default.rp_filter=0")
 	for _, p := range pods {
-		m := sw.Machine("veth-"+p.Name, p.Address.String()+"/32", "fe80::2/64")
+		others = append(others, beside{"veth-" + p.Name, p.Address.String()})
+	}
+	for _, b := range others {
+		m := sw.Machine(b.link, b.address+"/32", "fe80::2/64")
 		m.Cut() // from the switch: what is sent is the node's now
 		m.Run("ip", "route", "add", "default", "via", "169.254.1.1", "dev", testnet.Link, "onlink")
 		sw.Run("ip", "address", "add", "169.254.1.1/32", "dev", m.Port)
 		sw.Run("ip", "address", "add", "fe80::1/64", "dev", m.Port, "nodad")
-		sw.Run("ip", "route", "add", p.Address.String(), "dev", m.Port, "scope", "host")
-		machines[p.Name] = m.Namespace
+		sw.Run("ip", "route", "add", b.address, "dev", m.Port, "scope", "host")
+		machines[strings.TrimPrefix(b.link, "veth-")] = m.Namespace
 	}
 	load(t, sw.Namespace, fmt.Sprintf(`table ip services {
 		chain to { type nat hook prerouting priority dstnat; ip daddr 10.96.0.1 dnat to %[1]s; }
@@ -305,6 +311,39 @@ func TestRealForgery(t *testing.T) {
 		if got := ear.Next(20 * time.Second); got != "itself" {
 			t.Errorf("%s hears %q", name, got)
 		}
+	}
+}
+
+// TestRealOverlay: a machine believes the source address of what comes out of VXLAN, so no pod may send anything to that port of one.
+// For all else the port is like any other, as it is everywhere in a network without VXLAN.
+func TestRealOverlay(t *testing.T) {
+	w := World{
+		Pods:     []Pod{{Name: "web", Address: netip.MustParseAddr("10.79.0.1")}, {Name: "forger", Address: netip.MustParseAddr("10.79.0.2")}},
+		Policies: []Policy{{}},
+	}
+	// The links of the machine's own network and of the overlay are what counts here, not what carries them.
+	machines := node(t, w.Pods, beside{"wire", "192.0.2.2"}, beside{"flannel.1", "10.79.1.1"})
+	load(t, machines["node"], `table ip more { chain to {
+		type nat hook prerouting priority dstnat; ip daddr 10.96.0.3 udp dport 53 dnat to 192.0.2.2:8472;
+	}; }`)
+	for _, name := range []string{"node", "web", "wire", "flannel.1"} {
+		if got := testnet.Talk(t, machines[name].Role("serve", "udp:8472")).Next(20 * time.Second); got != "ready" {
+			t.Fatalf("the server says %q", got)
+		}
+	}
+	var before Rules
+	for _, w.VXLAN = range []uint16{0, 8472} {
+		r := Compile(w, IPv4Only, before)
+		commit(t, machines["node"], r.Change(before))
+		before = r
+		open := w.VXLAN == 0
+		expect(t, machines, map[string]bool{
+			"forger udp 169.254.1.1:8472": open, "forger udp 192.0.2.2:8472": open, // its own machine, and another
+			"forger udp 10.96.0.3:53":        open,                                                                       // that by a Service
+			"flannel.1 udp 169.254.1.1:8472": open,                                                                       // a pod of another machine
+			"wire udp 169.254.1.1:8472":      true,                                                                       // another machine itself
+			"forger udp 10.79.0.1:8472":      true, "forger udp 10.79.1.1:8472": true, "forger udp 10.96.0.1:8472": true, // pods, and their Service
+		})
 	}
 }
 

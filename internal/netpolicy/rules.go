@@ -37,6 +37,7 @@ func (f Family) has(a netip.Addr) bool { return a.IsValid() && a.Is6() == (f == 
 // Rules are what nftables must have for a World. Without policies it has none: then there is no table.
 type Rules struct {
 	family Family
+	vxlan  uint16 // as the World has it
 	sets   map[string]set
 	chains map[string][]line // without those of base, which never change
 	// What they were made of, for the next Compile.
@@ -111,17 +112,23 @@ func (v verdict) term() nftable.Term {
 // Sources is the chain that packets come to first. It has rules as long as there is any policy.
 const Sources = "sources"
 
+// What the names of links begin with: the CNI plugin ptp names those to pods, flannel those to the pods of other machines.
+const podLinks, overlayLinks = "veth", "flannel"
+
 // base is how packets come to the chains of the pods that they are from and for. Each direction has a chain of its
 // own on the forward hook, because accept ends that one only, and a packet must pass both. A pod that reaches itself
 // through a Service comes by here too, and no policy may forbid that.
-func base(x *nftable.Transaction, f Family) {
+func (r Rules) base(x *nftable.Transaction) {
 	const raw, filter = -300, 0 // priorities, by nft's names: raw is before connections are tracked
 	x.AddBaseChain(Sources, nftable.Prerouting, raw)
 	x.AddBaseChain("egress", nftable.Forward, filter)
 	x.AddBaseChain("egress-node", nftable.Input, filter)
 	x.AddBaseChain("ingress", nftable.Forward, filter+1)
-	sources(x, f)
-	from, to := f.ip().Source(), f.ip().Destination()
+	sources(x, r.family)
+	if r.vxlan != 0 {
+		overlay(x, r.vxlan)
+	}
+	from, to := r.family.ip().Source(), r.family.ip().Destination()
 	x.AddRule("egress", nftable.Established(), nftable.Accept())
 	x.AddRule("egress", nftable.In("itself", from, to), nftable.Accept())
 	x.AddRule("egress", nftable.Lead(from, "egress-pods"))
@@ -132,10 +139,10 @@ func base(x *nftable.Transaction, f Family) {
 	x.AddRule("ingress", nftable.Lead(to, "ingress-pods"))
 }
 
-// sources drops what comes from a pod's link, which the CNI plugin ptp names, unless its source is an address that
-// is routed there: all other rules know pods by their addresses.
+// sources drops what comes from a pod's link unless its source is an address that is routed there:
+// all other rules know pods by their addresses.
 func sources(x *nftable.Transaction, f Family) {
-	x.AddRule(Sources, nftable.NotFrom("veth"), nftable.Accept())
+	x.AddRule(Sources, nftable.NotFrom(podLinks), nftable.Accept())
 	nobody := netip.IPv4Unspecified() // the search for a route lets it through to everybody on the link
 	switch f {
 	case IPv4Only: // links give themselves addresses of IPv6 all the same
@@ -150,9 +157,15 @@ func sources(x *nftable.Transaction, f Family) {
 		x.AddRule("egress-node", nftable.FindsNeighbour(), nftable.Accept())
 	}
 	x.AddRule(Sources, nftable.Within(f.ip().Source(), nftable.Range{First: nobody, Last: nobody}), nftable.Drop())
-	// That port of nodes is the overlay's: what a pod sends there comes out of it on another node, as from whatever
-	// pod it says. Pods may have such a port of their own.
-	const overlay = 8472
-	x.AddRule(Sources, nftable.Ports(nftable.UDP, overlay, overlay), nftable.NotRoutedTo("flannel"), nftable.NotRoutedTo("veth"), nftable.Drop())
 	x.AddRule(Sources, nftable.NoRouteBack(), nftable.Drop())
+}
+
+// overlay keeps pods from the machines' port of VXLAN: what they sent there would come out of it as from whatever pod it
+// says. Pods may have such a port of their own. It takes hooks at which Services have become their endpoints, and the
+// machine that is sent to must help: its address in the overlay looks like a pod's to all others.
+func overlay(x *nftable.Transaction, port uint16) {
+	vxlan := nftable.Ports(nftable.UDP, port, port)
+	x.AddRule("egress", vxlan, nftable.From(podLinks), nftable.NotTo(podLinks), nftable.NotTo(overlayLinks), nftable.Drop())
+	x.AddRule("egress-node", vxlan, nftable.From(podLinks), nftable.Drop())
+	x.AddRule("egress-node", vxlan, nftable.From(overlayLinks), nftable.Drop())
 }

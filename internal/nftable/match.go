@@ -196,18 +196,21 @@ func Established() Term {
 	}}
 }
 
-// NotFrom matches packets unless they have come by a link whose name begins like that.
+// From matches packets that have come by a link whose name begins like that.
+func From(links string) Term { return named("iifname", expr.MetaKeyIIFNAME, expr.CmpOpEq, links) }
+
+// NotFrom matches all that From does not.
 func NotFrom(links string) Term {
-	return notNamed("iifname", &expr.Meta{Key: expr.MetaKeyIIFNAME, Register: register}, links)
+	return named("iifname !=", expr.MetaKeyIIFNAME, expr.CmpOpNeq, links)
 }
 
-// NotRoutedTo matches packets unless the route to their destination is by a link whose name begins like that.
-func NotRoutedTo(links string) Term {
-	return notNamed("fib daddr oifname", &expr.Fib{Register: register, FlagDADDR: true, ResultOIFNAME: true}, links)
-}
+// NotTo matches packets at the hook Forward unless they leave by a link whose name begins like that.
+func NotTo(links string) Term { return named("oifname !=", expr.MetaKeyOIFNAME, expr.CmpOpNeq, links) }
 
-func notNamed(words string, read expr.Any, beginning string) Term {
-	return Term{words: fmt.Sprintf("%s != %q", words, beginning+"*"), expressions: []expr.Any{read, compare(expr.CmpOpNeq, []byte(beginning))}}
+func named(words string, link expr.MetaKey, how expr.CmpOp, beginning string) Term {
+	return Term{words: fmt.Sprintf("%s %q", words, beginning+"*"), expressions: []expr.Any{
+		&expr.Meta{Key: link, Register: register}, compare(how, []byte(beginning)),
+	}}
 }
 
 // NoRouteBack matches packets whose source is not routed to the link by which they have come.

@@ -176,7 +176,10 @@ func (a *Agent) keepPolicies(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("cannot read the DNS address: %w", err)
 	}
-	keeper := podnet.New(podnet.Config{Node: a.machine.Node.Name, DNS: dns, IPv6: a.machine.Spec.Spec.Network.DualStack(), Gate: podnet.MachineGate, API: api, Log: a.options.Log})
+	keeper := podnet.New(podnet.Config{
+		Node: a.machine.Node.Name, DNS: dns, IPv6: a.machine.Spec.Spec.Network.DualStack(), VXLAN: component.VXLAN(a.machine.Spec),
+		Gate: podnet.MachineGate, API: api, Log: a.options.Log,
+	})
 	a.policies.Store(keeper)
 	return cmp.Or(keeper.Run(ctx), ctx.Err())
 }

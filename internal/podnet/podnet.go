@@ -38,12 +38,13 @@ type API interface {
 
 // Config is what a Keeper must know.
 type Config struct {
-	Node string     // the name of this one
-	DNS  netip.Addr // this machine's DNS server: policies that name the cluster's mean it too
-	IPv6 bool       // pods have addresses of both families
-	Gate Gate
-	API  API
-	Log  *slog.Logger
+	Node  string     // the name of this one
+	DNS   netip.Addr // this machine's DNS server: policies that name the cluster's mean it too
+	IPv6  bool       // pods have addresses of both families
+	VXLAN uint16     // the nodes' port for that, if the overlay is of that kind
+	Gate  Gate
+	API   API
+	Log   *slog.Logger
 }
 
 // Keeper keeps the policies of one machine.

@@ -87,6 +87,10 @@ func TestNetworkPolicies(t *testing.T) {
 		t.Errorf("it asks for a name, and gets %s%s", r.out, r.talk)
 	}
 
+	if rules := l.on(t, "cp1", "nft", "list", "chain", "inet", "kuorum-policy", "egress-node"); !strings.Contains(rules, "udp dport 8472") {
+		t.Errorf("the agent has not told the rules of the overlay's port:\n%s", rules)
+	}
+
 	t.Run("a pod that comes", func(t *testing.T) {
 		guest("late", "yes")
 		if got := reached("late"); got != everybody {
