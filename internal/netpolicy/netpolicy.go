@@ -103,29 +103,48 @@ type World struct {
 	VXLAN      uint16                       // the port at which machines take the packets of each other's pods; 0: there is none
 }
 
-// mostSets is how many selectors and names of ports a policy may have. Each becomes a set of pods of all machines: who
-// may write policies could have every node load millions of addresses, and nobody's pods would start meanwhile.
-const mostSets = 1000
+// What one policy may have: who may write any could else keep every node busy, and nobody's pods would start meanwhile.
+const (
+	// mostSets is of selectors and names of ports. Each becomes a set of pods of all machines.
+	mostSets = 1000
+	// mostPairs is of a peer and a port. A packet is held against all ports for each peer that it fits, and older kernels
+	// go that way at each load. As many peers are loaded in 2 s.
+	mostPairs = 50000
+)
 
-// Excess fails if a policy has more selectors and names of ports than are taken.
+// Excess fails if a policy is larger than is taken.
 func (w World) Excess() error {
 	for _, p := range w.Policies {
-		sets := 0
+		sets, pairs := 0, 0
 		for _, r := range slices.Concat(p.Spec.Ingress, p.Spec.Egress) {
-			for _, peer := range slices.Concat(r.From, r.To) {
-				if peer.IPBlock == nil {
-					sets++
-				}
-			}
-			for _, port := range r.Ports {
-				if _, named := port.Port.(string); named {
-					sets++
-				}
-			}
+			moreSets, morePairs := r.size()
+			sets, pairs = sets+moreSets, pairs+morePairs
 		}
-		if sets > mostSets {
+		switch {
+		case sets > mostSets:
 			return fmt.Errorf("it has %d selectors and names of ports, and may have %d", sets, mostSets)
+		case pairs > mostPairs:
+			return fmt.Errorf("it has %d pairs of a peer and a port, and may have %d; an exception of an ipBlock counts as a peer", pairs, mostPairs)
 		}
 	}
 	return nil
+}
+
+// size is what a rule comes to at most.
+func (r Rule) size() (sets, pairs int) {
+	parties := 0
+	for _, peer := range slices.Concat(r.From, r.To) {
+		parties++
+		if peer.IPBlock == nil {
+			sets++
+			continue
+		}
+		parties += len(peer.IPBlock.Except) // each may cut a range in two
+	}
+	for _, port := range r.Ports {
+		if _, named := port.Port.(string); named {
+			sets++
+		}
+	}
+	return sets, max(1, parties) * max(1, len(r.Ports))
 }

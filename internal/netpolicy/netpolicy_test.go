@@ -154,13 +154,26 @@ func TestUnknownProtocolLetsNothingThrough(t *testing.T) {
 }
 
 func TestExcess(t *testing.T) {
-	peers := make([]Peer, mostSets)
-	w := World{Policies: []Policy{{}, {Spec: PolicySpec{Ingress: []Rule{{From: peers, Ports: []Port{{Port: 80.0}}}}}}}}
-	if err := w.Excess(); err != nil {
-		t.Errorf("%d selectors: %v", mostSets, err)
+	blocks := func(n, exceptions int) []Peer {
+		return slices.Repeat([]Peer{{IPBlock: &IPBlock{"0.0.0.0/0", make([]string, exceptions)}}}, n)
 	}
-	w.Policies[1].Spec.Ingress[0].Ports = []Port{{Port: "http"}}
-	if w.Excess() == nil {
-		t.Error("a name of a port more is taken")
+	ports := func(n int) []Port { return slices.Repeat([]Port{{Port: 80.0}}, n) }
+	for name, tc := range map[string]struct {
+		rules []Rule
+		want  string // empty: it is taken
+	}{
+		"most selectors":         {[]Rule{{From: make([]Peer, 1000), Ports: ports(1)}}, ""},
+		"and the name of a port": {[]Rule{{From: make([]Peer, 1000), Ports: []Port{{Port: "http"}}}}, "1001 selectors"},
+		"the ranges of a cloud":  {[]Rule{{To: blocks(10000, 0), Ports: ports(5)}}, ""},
+		"and a rule for all":     {[]Rule{{To: blocks(10000, 0), Ports: ports(5)}, {}}, "50001 pairs"},
+		"peers that overlap":     {[]Rule{{From: blocks(20000, 0), Ports: ports(30000)}}, "600000000 pairs"},
+		"exceptions":             {[]Rule{{From: blocks(2, 25000)}}, "50002 pairs"},
+		"ports alone":            {[]Rule{{Ports: ports(50001)}}, "50001 pairs"},
+	} {
+		half := len(tc.rules) / 2
+		err := World{Policies: []Policy{{}, {Spec: PolicySpec{Ingress: tc.rules[:half], Egress: tc.rules[half:]}}}}.Excess()
+		if (err == nil) != (tc.want == "") || err != nil && !strings.Contains(err.Error(), tc.want) {
+			t.Errorf("%s: %v, want %q", name, err, tc.want)
+		}
 	}
 }
