@@ -17,12 +17,13 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"kuorum/internal/host"
 	"kuorum/internal/nftable"
 	"kuorum/internal/testnet"
 )
 
 func TestMain(m *testing.M) {
-	os.Exit(testnet.Main(m, map[string]testnet.Role{"serve": serve, "ask": ask, "hear": hear, "say": say}))
+	os.Exit(testnet.Main(m, map[string]testnet.Role{"serve": serve, "ask": ask, "hear": hear, "say": say, "forget": forgetConnections}))
 }
 
 func commit(t testing.TB, n testnet.Namespace, x nftable.Transaction) {
@@ -245,6 +246,57 @@ func TestRealPackets(t *testing.T) {
 	})
 	if !answered(old, 20*time.Second) {
 		t.Error("a policy ends a connection that was there before")
+	}
+}
+
+func forgetConnections(args []string) error {
+	var addresses []netip.Addr
+	for _, a := range args {
+		addresses = append(addresses, netip.MustParseAddr(a))
+	}
+	return host.ForgetConnections(addresses...)
+}
+
+// TestRealFormerConnections: what a pod has begun or answered lets packets through to whoever has its address later, whatever the
+// policies, until the kernel is told to forget it.
+func TestRealFormerConnections(t *testing.T) {
+	for _, tc := range []struct {
+		family               Family
+		node                 func(*testing.T, []Pod) map[string]testnet.Namespace
+		server, client, told string // the last is what the client takes the server for
+	}{
+		{IPv4Only, func(t *testing.T, pods []Pod) map[string]testnet.Namespace { return node(t, pods) }, "10.79.0.1", "10.79.0.2", "10.96.0.1:53"},
+		{IPv6, nodeSix, "fd00:79::1", "fd00:79::2", "[fd00:79::1]:53"},
+	} {
+		w := World{Policies: []Policy{{}}, Pods: []Pod{
+			{Namespace: "shop", Name: "server", Address: netip.MustParseAddr(tc.server), Here: true},
+			{Namespace: "blog", Name: "client", Address: netip.MustParseAddr(tc.client), Here: true},
+		}}
+		machines := tc.node(t, w.Pods)
+		if got := testnet.Talk(t, machines["server"].Role("serve", "udp:53")).Next(20 * time.Second); got != "ready" {
+			t.Fatalf("the server says %q", got)
+		}
+		open := Compile(w, tc.family, Rules{})
+		w.Policies = []Policy{{Metadata{Namespace: "shop", Name: "nothing"}, PolicySpec{PolicyTypes: []string{"Ingress"}}}}
+		forget := func(addresses ...string) {
+			if out, err := machines["node"].Role("forget", addresses...).CombinedOutput(); err != nil {
+				t.Fatalf("%v: %s", err, out)
+			}
+		}
+		for _, end := range []string{tc.server, tc.client} {
+			commit(t, machines["node"], open.Whole())
+			c := testnet.Talk(t, machines["client"].Role("ask", "udp", tc.told))
+			if !answered(c, 20*time.Second) {
+				t.Fatal("there is no connection to forget")
+			}
+			commit(t, machines["node"], Compile(w, tc.family, open).Change(open))
+			if forget("10.79.0.9", "fd00:79::9"); !answered(c, 20*time.Second) {
+				t.Errorf("the connection to %s has gone with those of others", tc.told)
+			}
+			if forget("10.79.0.9", end); answered(c, 700*time.Millisecond) {
+				t.Errorf("the connection to %s has outlived %s", tc.told, end)
+			}
+		}
 	}
 }
 

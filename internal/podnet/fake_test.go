@@ -167,11 +167,31 @@ func (*machine) compile(w netpolicy.World, _ lines) lines {
 
 // machine has the rules.
 type machine struct {
-	mu     sync.Mutex
-	rules  string
-	broken error // what the kernel says to every transaction
-	loads  int
-	looks  int
+	mu        sync.Mutex
+	rules     string
+	broken    error // what the kernel says to every transaction
+	loads     int
+	looks     int
+	forgotten []string // connections: their address, and the rules of that moment
+}
+
+func (m *machine) forget(addresses ...netip.Addr) error {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for _, a := range addresses {
+		m.forgotten = append(m.forgotten, fmt.Sprintf("%s with %s", a, m.rules))
+	}
+	return nil
+}
+
+func (m *machine) forgot(t *testing.T, want ...string) {
+	t.Helper()
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if !slices.Equal(m.forgotten, want) {
+		t.Errorf("the kernel has forgotten the connections of %q, want %q", m.forgotten, want)
+	}
+	m.forgotten = nil
 }
 
 func (m *machine) replace(rules lines) error {
@@ -239,6 +259,6 @@ func newTestKeeper(t *testing.T, c *cluster, m *machine) (k *Keeper, log *string
 		Node: "here", DNS: addr("169.254.20.10"), Gate: Gate(filepath.Join(t.TempDir(), "pods")),
 		API: c, Log: slog.New(slog.NewTextHandler(log, nil)),
 	})
-	k.kernel = &table[lines]{loader: m}
+	k.kernel, k.forget = &table[lines]{loader: m}, m.forget
 	return k, log
 }

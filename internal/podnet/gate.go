@@ -15,6 +15,7 @@ import (
 
 	"kuorum/internal/component"
 	"kuorum/internal/host"
+	"kuorum/internal/netpolicy"
 )
 
 // Gate is where new pods wait for their policies: a directory with a file for each pod of this
@@ -39,6 +40,13 @@ type Sandbox struct {
 }
 
 func (s Sandbox) id() id { return id{s.Namespace, s.Name} }
+
+func (s Sandbox) addresses() []netip.Addr {
+	if s.IPv6.IsValid() {
+		return []netip.Addr{s.Address, s.IPv6}
+	}
+	return []netip.Addr{s.Address}
+}
 
 func (g Gate) socket() string { return string(g) + ".sock" }
 
@@ -102,7 +110,7 @@ func (g Gate) listen(ctx context.Context) (net.Listener, error) {
 	return ln, nil
 }
 
-// serve answers POST with a Sandbox: 200 when its pod may run, else why not yet.
+// serve answers POST with a Sandbox: 200 when its pod may run, else why not yet. The path is the command of CNI.
 func (k *Keeper) serve(ctx context.Context, ln net.Listener) error {
 	server := &http.Server{ReadHeaderTimeout: holdBack, Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		var box Sandbox
@@ -112,6 +120,9 @@ func (k *Keeper) serve(ctx context.Context, ln net.Listener) error {
 		}
 		limited, cancel := context.WithTimeout(r.Context(), holdBack)
 		defer cancel()
+		if r.URL.Path == "/"+commandAdd {
+			defer k.arrive(box)()
+		}
 		if err := k.await(limited, box); err != nil {
 			http.Error(w, err.Error(), http.StatusConflict)
 		}
@@ -119,6 +130,41 @@ func (k *Keeper) serve(ctx context.Context, ln net.Listener) error {
 	defer context.AfterFunc(ctx, func() { _ = server.Close() })()
 	if err := server.Serve(ln); !errors.Is(err, http.ErrServerClosed) {
 		return fmt.Errorf("cannot answer new pods: %w", err)
+	}
+	return nil
+}
+
+// arrive notes a pod of which no process runs yet, until leave is called.
+func (k *Keeper) arrive(box Sandbox) (leave func()) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	k.arriving[box] = true
+	return func() {
+		k.mu.Lock()
+		defer k.mu.Unlock()
+		delete(k.arriving, box)
+	}
+}
+
+// cleanse has the kernel forget the connections that others have had at the addresses of pods that arrive: no policy is asked about
+// packets of those. It is for pods whose policies are loaded, so that no new ones come about, and for all of them at once.
+func (k *Keeper) cleanse(loaded map[Sandbox]netpolicy.Pod) error {
+	var boxes []Sandbox
+	var addresses []netip.Addr
+	k.mu.Lock()
+	for box := range k.arriving {
+		if _, is := loaded[box]; is {
+			boxes, addresses = append(boxes, box), append(addresses, box.addresses()...)
+		}
+	}
+	k.mu.Unlock()
+	if err := k.forget(addresses...); err != nil {
+		return err
+	}
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	for _, box := range boxes {
+		delete(k.arriving, box)
 	}
 	return nil
 }

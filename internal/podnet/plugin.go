@@ -19,6 +19,7 @@ import (
 
 const (
 	cniVersion = "1.0.0"
+	commandAdd = "ADD"            // for a pod that does not run yet
 	patience   = 10 * time.Second // with the Keeper; kubelet tries again after an error
 	retry      = 100 * time.Millisecond
 )
@@ -71,7 +72,7 @@ func (g Gate) command(ctx context.Context, env func(string) string, stdin io.Rea
 		return fmt.Appendf(nil, `{"cniVersion":%q,"supportedVersions":[%[1]q]}`, cniVersion), nil
 	case "DEL":
 		return nil, g.remove(box.Container)
-	case "ADD", "CHECK":
+	case commandAdd, "CHECK":
 		if noPod != nil {
 			return nil, noPod
 		}
@@ -80,12 +81,12 @@ func (g Gate) command(ctx context.Context, env func(string) string, stdin io.Rea
 			return nil, err
 		}
 		if command == "CHECK" {
-			return nil, g.pass(ctx, box)
+			return nil, g.pass(ctx, command, box)
 		}
 		if err := g.write(box); err != nil {
 			return nil, err
 		}
-		return result, g.pass(ctx, box)
+		return result, g.pass(ctx, command, box)
 	default:
 		return nil, faultf(badEnvironment, "kuorum-policy knows no CNI_COMMAND %q", command)
 	}
@@ -140,9 +141,9 @@ func readResult(stdin io.Reader, box *Sandbox) (json.RawMessage, error) {
 }
 
 // pass blocks until the Keeper says that the pod may run. The Keeper may start anew meanwhile.
-func (g Gate) pass(ctx context.Context, box Sandbox) error {
+func (g Gate) pass(ctx context.Context, command string, box Sandbox) error {
 	for start := time.Now(); ; pause(ctx, retry) {
-		err := g.ask(ctx, box)
+		err := g.ask(ctx, command, box)
 		if err == nil {
 			return nil
 		}
@@ -153,12 +154,12 @@ func (g Gate) pass(ctx context.Context, box Sandbox) error {
 }
 
 // ask has the Keeper say whether the pod may run, which may take holdBack.
-func (g Gate) ask(ctx context.Context, box Sandbox) error {
+func (g Gate) ask(ctx context.Context, command string, box Sandbox) error {
 	body, err := json.Marshal(box)
 	if err != nil {
 		return err
 	}
-	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://gate/", bytes.NewReader(body))
+	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://gate/"+command, bytes.NewReader(body))
 	if err != nil {
 		return err
 	}

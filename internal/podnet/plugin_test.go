@@ -105,10 +105,13 @@ func TestPodPassesTheGate(t *testing.T) {
 	if e := <-added; e.out != previous || e.err != nil {
 		t.Errorf("added: %s: %v", e.out, e.err)
 	}
-	m.has(t, "1/0: a 10.244.1.2, a fd00::2")
+	const rules = "1/0: a 10.244.1.2, a fd00::2"
+	m.has(t, rules)
+	m.forgot(t, "10.244.1.2 with "+rules, "fd00::2 with "+rules)
 	if out, err := (call{"CHECK", "c1", podArgs, config}).run(t.Context(), k.Gate); out != "" || err != nil {
 		t.Errorf("checked: %s: %v", out, err)
 	}
+	m.forgot(t) // it runs by now
 
 	file := k.Gate.file(addr("10.244.1.2"))
 	for _, step := range []struct {

@@ -16,6 +16,7 @@ import (
 	"sync"
 	"time"
 
+	"kuorum/internal/host"
 	"kuorum/internal/kubeapi"
 	"kuorum/internal/netpolicy"
 )
@@ -51,7 +52,8 @@ type Config struct {
 type Keeper struct {
 	Config
 	kernel kernel
-	wake   chan struct{} // one waits there when something has changed
+	forget func(...netip.Addr) error // the connections of these addresses
+	wake   chan struct{}             // one waits there when something has changed
 
 	mu         sync.Mutex
 	ranges     objects[[]netip.Prefix] // of this node
@@ -59,6 +61,7 @@ type Keeper struct {
 	pods       objects[pod]               // followed while there are policies only, as are namespaces
 	namespaces objects[map[string]string] // their labels
 	loaded     map[Sandbox]netpolicy.Pod  // the pods of this machine that the rules in the kernel know
+	arriving   map[Sandbox]bool           // at the gate, with addresses whose former connections the kernel may still know
 	refused    map[id]refusal             // policies that the kernel does not take
 	telling    sync.WaitGroup             // Events about them
 	failed     error                      // why the kernel has other rules than it should
@@ -82,7 +85,10 @@ func New(c Config) *Keeper {
 	if c.IPv6 {
 		rules = families{rulesOf(netpolicy.IPv4), rulesOf(netpolicy.IPv6)}
 	}
-	return &Keeper{Config: c, kernel: rules, refused: map[id]refusal{}, wake: make(chan struct{}, 1), news: make(chan struct{})}
+	return &Keeper{
+		Config: c, kernel: rules, forget: host.ForgetConnections, arriving: map[Sandbox]bool{}, refused: map[id]refusal{},
+		wake: make(chan struct{}, 1), news: make(chan struct{}),
+	}
 }
 
 // Run keeps the policies until ctx ends, and leaves them in the kernel then. It may be called once.
@@ -221,6 +227,9 @@ func (k *Keeper) align(ctx context.Context) (ok bool) {
 	}
 	if err == nil {
 		err = k.load(ctx, world)
+	}
+	if err == nil {
+		err = k.cleanse(here)
 	}
 	if ctx.Err() != nil {
 		return true

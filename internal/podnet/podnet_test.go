@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/netip"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -230,6 +232,43 @@ func TestNewPodWaitsForItsPolicies(t *testing.T) {
 		if err := k.await(t.Context(), Sandbox{Namespace: "default", Name: "unknown"}); err != nil || time.Since(start) > 0 {
 			t.Errorf("without policies a pod waits for %s: %v", time.Since(start), err)
 		}
+	})
+}
+
+// TestNewPodInheritsNoConnections, also if its policies were loaded before it asked. Those of a pod that runs, which a new
+// Keeper finds, stay.
+func TestNewPodInheritsNoConnections(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, m := newCluster(policy("one"), newPod("old", "1", "here", ""), newPod("new", "2", "here", "")), &machine{}
+		k, _ := newTestKeeper(t, c, m)
+		var broken atomic.Bool
+		k.forget = func(addresses ...netip.Addr) error {
+			if broken.Load() {
+				return errors.New("no such module")
+			}
+			return m.forget(addresses...)
+		}
+		box := Sandbox{Namespace: "default", Name: "new", Container: "c2", Address: addr("10.244.1.3")}
+		if err := errors.Join(k.Gate.write(Sandbox{Namespace: "default", Name: "old", Container: "c1", Address: addr("10.244.1.2")}), k.Gate.write(box)); err != nil {
+			t.Fatal(err)
+		}
+		keep(t, k)
+		soon()
+		ask := func() error {
+			defer k.arrive(box)()
+			ctx, cancel := context.WithTimeout(t.Context(), holdBack)
+			defer cancel()
+			return k.await(ctx, box)
+		}
+		broken.Store(true)
+		if err := ask(); err == nil || !strings.Contains(err.Error(), "no such module") {
+			t.Errorf("where the kernel cannot forget it says %v", err)
+		}
+		broken.Store(false)
+		if err := ask(); err != nil {
+			t.Error(err)
+		}
+		m.forgot(t, "10.244.1.3 with 1/0: new 10.244.1.3, old 10.244.1.2")
 	})
 }
 

@@ -96,7 +96,7 @@ func (k *Keeper) missing(box Sandbox) error {
 		return fmt.Errorf("its address %s is of a range that is not this node's any more: flannel learns of the new one within a minute", box.Address)
 	case !k.policies.synced:
 		return unheard("NetworkPolicies", k.policies.failed)
-	case len(k.policies.known) == 0 || loaded:
+	case len(k.policies.known) == 0 || loaded && !k.arriving[box]:
 		return nil
 	case k.failed != nil:
 		return fmt.Errorf("the rules of the NetworkPolicies cannot be loaded: %w", k.failed)
