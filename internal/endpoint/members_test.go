@@ -534,8 +534,16 @@ func TestPartsFromOne(t *testing.T) {
 			t.Fatal(err)
 		}
 		have("parted", 0, 2)
-		connect(2)
-		have("it gets no more", 0, 4)
+		connect(1)
+		have("it gets no more", 0, 3)
+		for _, blip := range []verdict{ill, lost} {
+			if say(0, blip); p.members[0].state == Healthy {
+				t.Fatalf("the verdict %d changes nothing", blip)
+			}
+			say(0, ready)
+		}
+		connect(1)
+		have("nor when it has been unwell meanwhile", 0, 4)
 		say(0, refused)
 		say(0, ready)
 		connect(2)

@@ -233,8 +233,10 @@ func (p *pool) apply(m *member, r result, now time.Time) []event {
 	p.pressAfter(m, before, r.verdict, now)
 	p.lit = !p.better(nil).IsZero()
 	var events []event
+	if m.state == Refused {
+		m.leaving = time.Time{} // it has stopped; whatever else it says meanwhile, it is still about to
+	}
 	if m.state != before {
-		m.leaving = time.Time{} // it has stopped, or has come back
 		p.change()
 		events = append(events, p.turnedTo(m, before, r.begun, now))
 	}
