@@ -55,9 +55,6 @@ func (a *app) agent(ctx context.Context, options node.Options) error {
 		case <-running.Done():
 		}
 	}()
-	if options.Hostname, err = os.Hostname(); err != nil {
-		return fmt.Errorf("cannot tell what this machine is called: %w", err)
-	}
 	if options.Machines == 0 && host.CanLowerOOMScore() {
 		if err := host.OutlivePods(); err != nil { // in a container that has the right for itself only
 			a.logger().Warn("pods may outlive this node's programs", "error", err)

@@ -217,6 +217,9 @@ type Component struct {
 	// Nice is negative for a program that the whole cluster waits for: it comes before those
 	// that start pods, which may be hundreds (ADR 0043).
 	Nice int
+	// Hostname is for a program that signs leases with that and has no flag for it: they must tell the node, whatever its
+	// machine is called (ADR 0028).
+	Hostname string
 }
 
 // What comes before the other programs of a machine, by Component.Nice.
@@ -279,6 +282,7 @@ func (c Component) Digest() string {
 	if c.Trust != "" && c.Reload.Signal == 0 {
 		fmt.Fprintf(h, "trust %q", c.Trust)
 	}
+	fmt.Fprint(h, c.Hostname)
 	return hex.EncodeToString(h.Sum(nil)[:8])
 }
 

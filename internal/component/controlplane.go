@@ -148,6 +148,7 @@ func controllerManager(m Machine) Component {
 		After:       []string{"kube-apiserver", "endpoint"},
 		Ready:       httpsReady("https://127.0.0.1:10257/healthz", pki("ca.crt")),
 		StopTimeout: 10 * time.Second,
+		Hostname:    m.Node.Name,
 	}
 }
 
@@ -170,6 +171,7 @@ func scheduler(m Machine) Component {
 		After:       []string{"kube-apiserver", "endpoint"},
 		Ready:       httpsReady("https://127.0.0.1:10259/readyz", pki("ca.crt")),
 		StopTimeout: 10 * time.Second,
+		Hostname:    m.Node.Name,
 	}
 }
 

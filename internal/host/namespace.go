@@ -2,6 +2,7 @@ package host
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net"
 	"os"
@@ -95,6 +96,28 @@ func SetHostname(name string) error {
 		return fmt.Errorf("cannot set the host name %s: %w", name, err)
 	}
 	return nil
+}
+
+// renameThread gives the calling thread, which is locked, a host name of its own until restore is called.
+func renameThread(name string) (restore func(), err error) {
+	before, err := os.Open("/proc/thread-self/ns/uts")
+	if err != nil {
+		return nil, fmt.Errorf("cannot find the host name's namespace: %w", err)
+	}
+	restore = func() {
+		if unix.Setns(int(before.Fd()), unix.CLONE_NEWUTS) != nil {
+			runtime.LockOSThread() // once more than it is unlocked: nobody else gets this thread
+		}
+		_ = before.Close()
+	}
+	if err := unix.Unshare(unix.CLONE_NEWUTS); err != nil {
+		return nil, errors.Join(fmt.Errorf("cannot make a namespace for the host name %s: %w", name, err), before.Close())
+	}
+	if err := SetHostname(name); err != nil {
+		restore()
+		return nil, err
+	}
+	return restore, nil
 }
 
 // Reap collects the children of this process that have ended, also those it

@@ -34,6 +34,9 @@ type Command struct {
 	// Nice is 0, or less for a program that comes before others, with its children, where processors
 	// are short; down to -20 (nice(2)). Without CAP_SYS_NICE it gets what all get.
 	Nice int
+	// Hostname is what the program takes this machine to be called, in a UTS namespace of its own; "" means as the
+	// caller does. It needs CAP_SYS_ADMIN.
+	Hostname string
 }
 
 // Process is a running process that this one started or adopted. It is held
@@ -94,7 +97,7 @@ func StartProcess(c Command) (*Process, error) {
 	return p, nil
 }
 
-// inherited forks in a thread that has the command's slack and niceness: a child inherits those
+// inherited forks in a thread that has the command's slack, niceness and host name: a child inherits those
 // of the thread which made it. The thread has its own back afterwards.
 func (c Command) inherited(fork func() (int, error)) (int, error) {
 	runtime.LockOSThread()
@@ -113,6 +116,13 @@ func (c Command) inherited(fork func() (int, error)) (int, error) {
 		if unix.Setpriority(unix.PRIO_PROCESS, 0, c.Nice) == nil { // it fails without CAP_SYS_NICE
 			defer func() { _ = unix.Setpriority(unix.PRIO_PROCESS, 0, 20-raw) }()
 		}
+	}
+	if c.Hostname != "" {
+		restore, err := renameThread(c.Hostname)
+		if err != nil {
+			return 0, err
+		}
+		defer restore()
 	}
 	return fork()
 }

@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime"
 	"strconv"
 	"strings"
 	"syscall"
@@ -145,6 +146,31 @@ func TestStartProcessNice(t *testing.T) {
 		if got := inherited(t, Command{Nice: tt.nice}, "nice"); got != tt.want {
 			t.Errorf("nice %d: the child has %q", tt.nice, got)
 		}
+	}
+}
+
+// TestStartProcessHostname: the program has it, and the thread that has started it has its own again. Who may not name it starts none.
+func TestStartProcessHostname(t *testing.T) {
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
+	own, err := os.Hostname()
+	if err != nil {
+		t.Fatal(err)
+	}
+	if os.Geteuid() != 0 {
+		if _, err := StartProcess(Command{Path: sh, Hostname: "node"}); !errors.Is(err, unix.EPERM) {
+			t.Errorf("without root: %v", err)
+		}
+		return
+	}
+	if got := inherited(t, Command{Hostname: "node"}, "uname -n"); got != "node" {
+		t.Errorf("the child is on %q", got)
+	}
+	if _, err := StartProcess(Command{Path: sh, Hostname: strings.Repeat("long", 20)}); !errors.Is(err, unix.EINVAL) {
+		t.Errorf("with a name that is too long: %v", err)
+	}
+	if got := inherited(t, Command{}, "uname -n"); got != own {
+		t.Errorf("the next child is on %q, want %s", got, own)
 	}
 }
 

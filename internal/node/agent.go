@@ -33,10 +33,9 @@ import (
 
 // Options are what an agent cannot read from the node's disk.
 type Options struct {
-	Version  string
-	Kuorum   string // path of our own program, for the components that are ours
-	Bundle   string // directory of the unpacked bundle
-	Hostname string // the kernel's, which should be the node's; empty: it is
+	Version string
+	Kuorum  string // path of our own program, for the components that are ours
+	Bundle  string // directory of the unpacked bundle
 	// Machines of a lab share this computer, this one included; 0: it is the node's.
 	Machines int
 	Log      *slog.Logger
@@ -247,7 +246,7 @@ func processes(m component.Machine, components []component.Component) []supervis
 			Name: c.Name, Path: c.Path, Args: c.Args, Env: c.Environ(m), After: c.After, With: c.With,
 			Ready: c.Ready, Digest: c.Digest(), StopTimeout: c.StopTimeout,
 			Reload: supervise.Reloading{Signal: c.Reload.Signal, Digest: c.Loaded()},
-			Log:    filepath.Join(component.LogDir, c.Name+".log"), TimerSlack: c.TimerSlack, Nice: c.Nice,
+			Log:    filepath.Join(component.LogDir, c.Name+".log"), TimerSlack: c.TimerSlack, Nice: c.Nice, Hostname: c.Hostname,
 		})
 	}
 	return list

@@ -40,9 +40,6 @@ func (a *Agent) mourn(processes []supervise.Process) []supervise.Process {
 	if a.server == nil {
 		return processes
 	}
-	if !a.ownName() {
-		return processes
-	}
 	elections := a.machine.Spec.Elections()
 	for i, p := range processes {
 		if e, ok := elections[p.Name]; ok {
@@ -50,18 +47,6 @@ func (a *Agent) mourn(processes []supervise.Process) []supervise.Process {
 		}
 	}
 	return processes
-}
-
-// ownName tells whether upstream's programs here call themselves as the node is
-// called: they take the host's name. Where they do not, whose a lease is cannot be
-// told, and it is left to run out.
-func (a *Agent) ownName() bool {
-	name := a.options.Hostname
-	if name == "" || name == a.machine.Node.Name {
-		return true
-	}
-	a.options.Log.Warn("the leases of dead components are left to run out: the host is called otherwise than the node", "host", name, "node", a.machine.Node.Name)
-	return false
 }
 
 func (a *Agent) releaseLease(ctx context.Context, program string, e cluster.LeaderElection, died time.Time) {

@@ -46,6 +46,8 @@ type Process struct {
 	TimerSlack time.Duration
 	// Nice is how much it stands back where processors are short, see host.Command.
 	Nice int
+	// Hostname is what it takes the machine to be called, see host.Command.
+	Hostname string
 	// After names processes that must have been ready once, in the life of
 	// this supervisor, before this one starts.
 	After []string

@@ -209,6 +209,8 @@ func TestDeadLeaderIsFollowedAtOnce(t *testing.T) {
 			h := l.follow(t, program)
 			holder := identity(h.last())
 			pid := l.pids(t, node(holder))[program]
+			l.on(t, node(holder), "hostname", "Host.example.com") // as machines of operators are called
+			defer l.on(t, node(holder), "hostname", node(holder))
 			killed := time.Now()
 			l.on(t, node(holder), "kill", "-KILL", strconv.Itoa(pid))
 			next := h.awaitOther(t, holder)
@@ -220,6 +222,10 @@ func TestDeadLeaderIsFollowedAtOnce(t *testing.T) {
 			h.check(t, program)
 			l.awaitChange(t, strings.TrimPrefix(program, "kube-"), change{node(holder), node(next), "died, and its agent gave the lease up"})
 			l.awaitReady(t)
+			successor := strconv.Itoa(l.pids(t, node(holder))[program])
+			if got := strings.TrimSpace(l.on(t, node(holder), "nsenter", "--uts", "--target", successor, "hostname")); got != node(holder) {
+				t.Errorf("the next %s of %s would sign its lease as %s", program, node(holder), got)
+			}
 		})
 	}
 }
