@@ -14,11 +14,11 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
-	"sigs.k8s.io/yaml"
 
 	"kuorum/internal/advise"
 	"kuorum/internal/cluster"
 	"kuorum/internal/lab"
+	"kuorum/internal/yamljson"
 )
 
 // Health words of a lab.
@@ -220,16 +220,17 @@ func (a *app) table(fill func(io.Writer)) error {
 
 // printData prints a documented object as YAML, or as JSON.
 func (a *app) printData(value any, output string) error {
-	data, err := json.MarshalIndent(value, "", "  ")
-	if err != nil {
-		return fmt.Errorf("cannot print: %w", err)
-	}
 	if output == "yaml" {
-		if data, err = yaml.JSONToYAML(data); err != nil {
+		data, err := yamljson.Marshal(value)
+		if err != nil {
 			return fmt.Errorf("cannot print: %w", err)
 		}
 		_, err = a.process.Out.Write(data)
 		return err
+	}
+	data, err := json.MarshalIndent(value, "", "  ")
+	if err != nil {
+		return fmt.Errorf("cannot print: %w", err)
 	}
 	_, err = fmt.Fprintln(a.process.Out, string(data))
 	return err

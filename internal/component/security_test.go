@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"sigs.k8s.io/yaml"
+	"k8s.io/apimachinery/pkg/util/yaml"
 
 	"kuorum/internal/cluster"
 )
@@ -188,7 +188,7 @@ func TestKubeletIsClosed(t *testing.T) {
 			{true, []string{"authentication", "webhook", "enabled"}},
 			{"/etc/kuorum/pki/ca.crt", []string{"authentication", "x509", "clientCAFile"}},
 			{"Webhook", []string{"authorization", "mode"}},
-			{float64(0), []string{"readOnlyPort"}},
+			{int64(0), []string{"readOnlyPort"}},
 			{"VersionTLS12", []string{"tlsMinVersion"}},
 			{"127.0.0.1", []string{"healthzBindAddress"}},
 		} {

@@ -11,10 +11,9 @@ import (
 	"slices"
 	"time"
 
-	"sigs.k8s.io/yaml"
-
 	"kuorum/internal/cluster"
 	"kuorum/internal/vrrp"
+	"kuorum/internal/yamljson"
 )
 
 // Backend is one kube-apiserver.
@@ -109,7 +108,7 @@ func readConfig(path string) ([]byte, error) {
 // defaults and validates. Errors name path.
 func parseConfig(path string, data []byte) (Config, error) {
 	var cfg Config
-	if err := yaml.UnmarshalStrict(data, &cfg); err != nil {
+	if err := yamljson.UnmarshalStrict(data, &cfg); err != nil {
 		return Config{}, fmt.Errorf("cannot parse the balancer's configuration %s: %w", path, err)
 	}
 	cfg = cfg.withDefaults()

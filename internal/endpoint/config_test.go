@@ -78,7 +78,7 @@ func TestParseConfigRefuses(t *testing.T) {
 		"no YAML":            {"{", "cannot parse"},
 		"unknown field":      {goodConfig + "colour: red\n", `unknown field "colour"`},
 		"unknown inner":      {replace("{name: s1,", "{name: s1, weight: 3,"), `unknown field "weight"`},
-		"field twice":        {goodConfig + "local: s1\n", "already set"},
+		"field twice":        {goodConfig + "local: s1\n", "already defined"},
 		"duration":           {replace("700ms", "fast"), "fast"},
 		"negative duration":  {replace("700ms", "-1s"), "must not be negative"},
 		"negative fall":      {goodConfig + "fall: -1\n", "must not be negative"},

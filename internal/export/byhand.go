@@ -1,16 +1,16 @@
 package export
 
 import (
+	"encoding/json"
 	"fmt"
 	"net/netip"
 	"slices"
 	"strings"
 	"time"
 
-	"sigs.k8s.io/yaml"
-
 	"kuorum/internal/cluster"
 	"kuorum/internal/component"
+	"kuorum/internal/yamljson"
 )
 
 const (
@@ -123,7 +123,7 @@ func (h handmade) Days() int {
 func roles() []byte {
 	text := []byte("# Parts that upstream's own roles do not cover.\n")
 	for _, o := range component.SystemObjects() {
-		object, err := yaml.JSONToYAML([]byte(o.Body))
+		object, err := yamljson.Marshal(json.RawMessage(o.Body))
 		if err != nil {
 			panic(fmt.Sprintf("%s is no object: %v", o.Path, err)) // component's tests have seen to it
 		}

@@ -3,7 +3,7 @@ package export
 import (
 	"testing"
 
-	"sigs.k8s.io/yaml"
+	"k8s.io/apimachinery/pkg/util/yaml"
 )
 
 // TestNamesAreText: 101 and no are names as any other, and YAML would read them as something else.

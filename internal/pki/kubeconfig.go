@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"net/url"
 
-	"sigs.k8s.io/yaml"
+	"kuorum/internal/yamljson"
 )
 
 // kubeconfig is the part of clientcmd's Config v1 that kuorum writes. Byte
@@ -56,7 +56,7 @@ func referringKubeconfig(server, clusterName, pemFile, caFile string) ([]byte, e
 	config := newKubeconfig(server, clusterName, Pair{}, nil)
 	config.Clusters[0].Cluster.CAFile = caFile
 	config.Users[0].User.CertFile, config.Users[0].User.KeyFile = pemFile, pemFile
-	out, err := yaml.Marshal(config)
+	out, err := yamljson.Marshal(config)
 	if err != nil {
 		return nil, fmt.Errorf("cannot write kubeconfig of cluster %q: %w", clusterName, err)
 	}
@@ -72,7 +72,7 @@ func Kubeconfig(server, clusterName string, pair Pair, ca []byte) ([]byte, error
 	if err := checkKubeconfig(server, clusterName, pair, ca); err != nil {
 		return nil, fmt.Errorf("cannot write kubeconfig of cluster %q: %w", clusterName, err)
 	}
-	out, err := yaml.Marshal(newKubeconfig(server, clusterName, pair, ca))
+	out, err := yamljson.Marshal(newKubeconfig(server, clusterName, pair, ca))
 	if err != nil {
 		return nil, fmt.Errorf("cannot write kubeconfig of cluster %q: %w", clusterName, err)
 	}
@@ -109,7 +109,7 @@ func KubeconfigTLS(data []byte, read func(name string) ([]byte, error)) (server 
 
 func kubeconfigTLS(data []byte, read func(name string) ([]byte, error)) (string, *tls.Config, error) {
 	var k kubeconfig
-	if err := yaml.Unmarshal(data, &k); err != nil {
+	if err := yamljson.Unmarshal(data, &k); err != nil {
 		return "", nil, err
 	}
 	if len(k.Clusters) != 1 || len(k.Users) != 1 {

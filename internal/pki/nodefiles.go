@@ -9,9 +9,8 @@ import (
 	"slices"
 	"time"
 
-	"sigs.k8s.io/yaml"
-
 	"kuorum/internal/cluster"
+	"kuorum/internal/yamljson"
 )
 
 // File is one file of a node; Path is relative to /etc/kuorum.
@@ -162,7 +161,7 @@ func (s *Set) secrets() ([]File, error) {
 func encryptionConfig(key []byte) ([]byte, error) {
 	type object map[string]any
 	secretbox := object{"keys": []object{{"name": "key1", "secret": key}}}
-	data, err := yaml.Marshal(object{
+	data, err := yamljson.Marshal(object{
 		"apiVersion": "apiserver.config.k8s.io/v1",
 		"kind":       "EncryptionConfiguration",
 		"resources": []object{{

@@ -10,9 +10,8 @@ import (
 	"slices"
 	"time"
 
-	"sigs.k8s.io/yaml"
-
 	"kuorum/internal/cluster"
+	"kuorum/internal/yamljson"
 )
 
 // Renew makes anew what a server has outgrown of its certificates: it looks at
@@ -109,7 +108,7 @@ func (s *Set) readItem(i item, context string, have map[string][]byte) (Pair, er
 		return i.readReferred(context, have)
 	}
 	var got kubeconfig
-	if err := yaml.Unmarshal(have[i.path], &got); err != nil {
+	if err := yamljson.Unmarshal(have[i.path], &got); err != nil {
 		return Pair{}, fmt.Errorf("cannot read kubeconfig: %w", err)
 	}
 	if len(got.Users) != 1 {

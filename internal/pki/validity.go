@@ -10,7 +10,7 @@ import (
 	"slices"
 	"time"
 
-	"sigs.k8s.io/yaml"
+	"kuorum/internal/yamljson"
 )
 
 // Certificate is what people, and those who decide, must know of one.
@@ -65,7 +65,7 @@ func certificateOf(cert *x509.Certificate) Certificate {
 // kubeconfig. One that refers to a file has none: see there.
 func KubeconfigCertificates(data []byte) ([]Certificate, error) {
 	var config kubeconfig
-	if err := yaml.Unmarshal(data, &config); err != nil {
+	if err := yamljson.Unmarshal(data, &config); err != nil {
 		return nil, fmt.Errorf("cannot read kubeconfig: %w", err)
 	}
 	if len(config.Users) == 0 || len(config.Users[0].User.Cert) == 0 {
