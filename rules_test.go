@@ -4,6 +4,8 @@ package kuorum_test
 
 import (
 	"bytes"
+	"encoding/json"
+	"errors"
 	"go/parser"
 	"go/token"
 	"io/fs"
@@ -29,8 +31,9 @@ var layers = []string{
 }
 
 const (
-	maxLines = 400 // of a file that is no test
-	maxFiles = 12  // of a package, without tests
+	maxLines        = 400 // of a file that is no test
+	maxFiles        = 12  // of a package, without tests
+	maxDependencies = 20  // that go.mod requires directly
 )
 
 // floors is the number of each package's layer.
@@ -115,6 +118,37 @@ func TestProgramLinksNoKubernetes(t *testing.T) {
 				t.Errorf("the program links %s: ask by internal/kubeapi", strings.TrimSpace(name))
 			}
 		}
+	}
+}
+
+// TestDependenciesAreChosen: each that go.mod requires directly has its reason in ADR 0002, and they are few.
+func TestDependenciesAreChosen(t *testing.T) {
+	out, err := exec.CommandContext(t.Context(), "go", "mod", "edit", "-json").Output()
+	if err != nil {
+		t.Fatalf("cannot read go.mod: %v", err)
+	}
+	var module struct {
+		Require []struct {
+			Path     string
+			Indirect bool
+		}
+	}
+	reasons, err := os.ReadFile("docs/adr/0002-dependencies.md")
+	if err := errors.Join(err, json.Unmarshal(out, &module)); err != nil {
+		t.Fatal(err)
+	}
+	direct := 0
+	for _, r := range module.Require {
+		if r.Indirect {
+			continue
+		}
+		direct++
+		if !bytes.Contains(reasons, []byte("`"+r.Path+"`")) {
+			t.Errorf("ADR 0002 does not say why %s is needed", r.Path)
+		}
+	}
+	if direct == 0 || direct > maxDependencies {
+		t.Errorf("there are %d direct dependencies, and may be %d", direct, maxDependencies)
 	}
 }
 

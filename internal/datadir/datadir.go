@@ -153,17 +153,17 @@ func readLog(in io.Reader, size int64) (log, error) {
 func (l *log) add(r record) error {
 	switch r.kind {
 	case kindMetadata: // etcdserverpb.Metadata
-		f, err := numbers(r.data)
-		l.member, l.cluster = f[1], f[2]
+		f, err := parseMessage(r.data)
+		l.member, l.cluster = f[1].number, f[2].number
 		return err
 	case kindEntry: // raftpb.Entry
-		f, err := numbers(r.data)
-		l.entry, l.hasEntry = place{index: f[3], term: f[2]}, true
+		f, err := parseMessage(r.data)
+		l.entry, l.hasEntry = place{index: f[3].number, term: f[2].number}, true
 		return err
 	case kindSnapshot: // walpb.Snapshot
-		f, err := numbers(r.data)
-		if f[1] > l.snapshot.index {
-			l.snapshot = place{index: f[1], term: f[2]}
+		f, err := parseMessage(r.data)
+		if f[1].number > l.snapshot.index {
+			l.snapshot = place{index: f[1].number, term: f[2].number}
 		}
 		return err
 	case kindState, kindCRC:

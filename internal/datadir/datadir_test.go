@@ -11,7 +11,6 @@ import (
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
-	"google.golang.org/protobuf/encoding/protowire"
 )
 
 // logFile is one file of a log, as etcd would write it.
@@ -32,10 +31,14 @@ func newFile(before uint32) *logFile {
 func message(numbers ...uint64) []byte {
 	var m []byte
 	for i, n := range numbers {
-		m = protowire.AppendTag(m, protowire.Number(i+1), protowire.VarintType)
-		m = protowire.AppendVarint(m, n)
+		m = binary.AppendUvarint(append(m, byte(i+1)<<3), n)
 	}
 	return m
+}
+
+// withBytes is a message with one more field.
+func withBytes(m []byte, number byte, data []byte) []byte {
+	return append(binary.AppendUvarint(append(m, number<<3|2), uint64(len(data))), data...)
 }
 
 func (f *logFile) add(kind uint64, data []byte) *logFile {
@@ -47,8 +50,7 @@ func (f *logFile) add(kind uint64, data []byte) *logFile {
 func (f *logFile) frame(kind uint64, crc uint32, data []byte) {
 	r := message(kind, uint64(crc))
 	if data != nil {
-		r = protowire.AppendTag(r, 3, protowire.BytesType)
-		r = protowire.AppendBytes(r, data)
+		r = withBytes(r, 3, data)
 	}
 	length, padding := uint64(len(r)), (8-len(r)%8)%8
 	if padding > 0 {
@@ -59,8 +61,7 @@ func (f *logFile) frame(kind uint64, crc uint32, data []byte) {
 }
 
 func (f *logFile) entry(index, term uint64, payload ...byte) *logFile {
-	m := protowire.AppendTag(message(0, term, index), 4, protowire.BytesType)
-	return f.add(kindEntry, protowire.AppendBytes(m, payload))
+	return f.add(kindEntry, withBytes(message(0, term, index), 4, payload))
 }
 
 func (f *logFile) state(commit uint64) *logFile { return f.add(kindState, message(1, 1, commit)) }
@@ -113,7 +114,7 @@ func TestLast(t *testing.T) {
 		"entries":               {map[string][]byte{first: whole}, at(2, 1)},
 		"reserved space":        {map[string][]byte{first: begun().reserved(4096)}, at(2, 1)},
 		"nothing but its head":  {map[string][]byte{first: newFile(0).snapshot(0, 0).data}, at(0, 0)},
-		"other fields":          {map[string][]byte{first: begun().add(kindEntry, append(message(0, 3, 9), protowire.AppendVarint(protowire.AppendTag(nil, 9, protowire.VarintType), 7)...)).data}, at(9, 3)},
+		"other fields":          {map[string][]byte{first: begun().add(kindEntry, append(message(0, 3, 9), "\x48\x07"+"\x51eight by"+"\x5dfour"...)).data}, at(9, 3)},
 		"replaced by a leader":  {map[string][]byte{first: begun().entry(3, 1).entry(4, 1).entry(3, 2).data}, at(3, 2)},
 		"its own snapshot":      {map[string][]byte{first: begun().entry(3, 1).snapshot(2, 1).data}, at(3, 1)},
 		"a leader's snapshot":   {map[string][]byte{first: begun().snapshot(90, 4).state(90).data}, at(90, 4)},
@@ -164,6 +165,9 @@ func TestWhatCannotBeRead(t *testing.T) {
 		"no metadata":            {map[string][]byte{first: headless}, "does not say whose it is"},
 		"nothing":                {map[string][]byte{first: nil}, "does not say whose it is"},
 		"no message":             {map[string][]byte{first: newFile(0).add(kindEntry, []byte{0xff}).data}, "cannot read the log"},
+		"half a field":           {map[string][]byte{first: newFile(0).add(kindEntry, []byte("\x22\x05four")).data}, errShort.Error()},
+		"a field 0":              {map[string][]byte{first: newFile(0).add(kindEntry, []byte{0, 1}).data}, "without a number"},
+		"a group":                {map[string][]byte{first: newFile(0).add(kindEntry, []byte{0x0b}).data}, "wire type 3"},
 		"no record":              {map[string][]byte{first: append(binary.LittleEndian.AppendUint64(nil, 8), "\xff\xff\xff\xff\xff\xff\xff\xff"...)}, "the record at byte 0"},
 		"a huge record":          {map[string][]byte{first: append(huge, make([]byte, maxRecord+8)...)}, "bytes"},
 		"a short one in between": {map[string][]byte{first: good[:len(good)-3], second: newFile(0).data}, errTorn.Error()},

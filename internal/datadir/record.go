@@ -6,8 +6,6 @@ import (
 	"fmt"
 	"hash/crc32"
 	"io"
-
-	"google.golang.org/protobuf/encoding/protowire"
 )
 
 // Kinds of records in etcd's log (server/storage/wal/wal.go).
@@ -152,52 +150,6 @@ func allZero(data []byte) bool {
 }
 
 func parseRecord(data []byte) (record, error) {
-	f, err := numbers(data)
-	r := record{kind: f[1], crc: uint32(f[2])} //nolint:gosec // it has 32 bits
-	if err != nil {
-		return r, err
-	}
-	r.data, err = bytesOf(data, 3)
-	return r, err
-}
-
-// numbers are the first fields of a message that are numbers; those that are not
-// there are 0.
-func numbers(message []byte) ([4]uint64, error) {
-	var found [4]uint64
-	err := fields(message, func(number protowire.Number, kind protowire.Type, value []byte) {
-		if kind == protowire.VarintType && int(number) < len(found) {
-			found[number], _ = protowire.ConsumeVarint(value)
-		}
-	})
-	return found, err
-}
-
-// bytesOf is the field of that number, which holds bytes.
-func bytesOf(message []byte, wanted protowire.Number) ([]byte, error) {
-	var found []byte
-	err := fields(message, func(number protowire.Number, kind protowire.Type, value []byte) {
-		if kind == protowire.BytesType && number == wanted {
-			found, _ = protowire.ConsumeBytes(value)
-		}
-	})
-	return found, err
-}
-
-// fields calls tell with each field of a message.
-func fields(message []byte, tell func(protowire.Number, protowire.Type, []byte)) error {
-	for len(message) > 0 {
-		number, kind, n := protowire.ConsumeTag(message)
-		if n < 0 {
-			return protowire.ParseError(n)
-		}
-		message = message[n:]
-		size := protowire.ConsumeFieldValue(number, kind, message)
-		if size < 0 {
-			return protowire.ParseError(size)
-		}
-		tell(number, kind, message[:size])
-		message = message[size:]
-	}
-	return nil
+	f, err := parseMessage(data)
+	return record{kind: f[1].number, crc: uint32(f[2].number), data: f[3].data}, err //nolint:gosec // it has 32 bits
 }
