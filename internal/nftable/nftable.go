@@ -17,11 +17,19 @@ import (
 // Family says which packets a table sees.
 type Family string
 
-// The families, as nft calls them.
+// The families that transactions are for, as nft calls them.
 const (
 	Inet Family = "inet" // those of IPv4 and of IPv6
 	IP6  Family = "ip6"
 )
+
+// families are all that the kernel has, with its numbers.
+func families() map[Family]nftables.TableFamily {
+	return map[Family]nftables.TableFamily{
+		Inet: nftables.TableFamilyINet, IP6: nftables.TableFamilyIPv6, "ip": nftables.TableFamilyIPv4,
+		"arp": nftables.TableFamilyARP, "bridge": nftables.TableFamilyBridge, "netdev": nftables.TableFamilyNetdev,
+	}
+}
 
 // Table names one.
 type Table struct {
@@ -33,10 +41,23 @@ type Table struct {
 func (t Table) String() string { return string(t.Family) + " " + t.Name }
 
 func (t Table) library() *nftables.Table {
-	if t.Family == IP6 {
-		return &nftables.Table{Family: nftables.TableFamilyIPv6, Name: t.Name}
+	return &nftables.Table{Family: families()[t.Family], Name: t.Name}
+}
+
+// List is the tables that there are, of every family. See Transaction.Commit for network.
+func List(network int) (tables []Table, err error) {
+	all, err := (&nftables.Conn{NetNS: network}).ListTables()
+	if err != nil {
+		return nil, fmt.Errorf("cannot list the tables of nftables: %w", err)
 	}
-	return &nftables.Table{Family: nftables.TableFamilyINet, Name: t.Name}
+	for _, t := range all {
+		for family, number := range families() {
+			if t.Family == number {
+				tables = append(tables, Table{family, t.Name})
+			}
+		}
+	}
+	return tables, nil
 }
 
 // Transaction is commands for a table, which the kernel takes all or none of. It follows them in their order: what is referred to

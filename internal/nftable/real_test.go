@@ -139,3 +139,18 @@ func TestRealManyRefusals(t *testing.T) {
 		t.Errorf("rules for a table that is not there cost %d MiB, and end with %.200v", spent>>20, err)
 	}
 }
+
+func TestRealList(t *testing.T) {
+	n := testnet.New(t).Namespace
+	for _, family := range []string{"ip", "ip6", "inet", "arp", "bridge", "netdev"} {
+		n.Run("nft", "add", "table", family, "one")
+	}
+	tables, err := List(n.Descriptor())
+	var got strings.Builder
+	for _, table := range tables {
+		got.WriteString("table " + table.String() + "\n")
+	}
+	if want := n.Run("nft", "list", "tables"); strings.TrimSpace(got.String()) != strings.TrimSpace(want) || err != nil {
+		t.Errorf("there are\n%swant\n%s\n%v", &got, want, err)
+	}
+}

@@ -9,15 +9,26 @@ import (
 	"time"
 
 	"kuorum/internal/host"
+	"kuorum/internal/nftable"
 )
 
 // nftPatience is for the largest clusters on the slowest machines: most calls take milliseconds.
 const nftPatience = time.Minute
 
-func nft(ctx context.Context, script string, args ...string) (string, error) {
+func nft(ctx context.Context, script string) error {
 	ctx, cancel := context.WithTimeout(ctx, nftPatience)
 	defer cancel()
-	return host.Nft(ctx, script, args...)
+	_, err := host.Nft(ctx, script, "-f", "-")
+	return err
+}
+
+// listTables is what nft calls those that there are, such as "table ip kube-proxy".
+func listTables() (list []string, err error) {
+	tables, err := nftable.List(0)
+	for _, t := range tables {
+		list = append(list, "table "+t.String())
+	}
+	return list, err
 }
 
 // writers are the components that keep tables of nftables, with what nft calls these. They write what has
@@ -31,25 +42,25 @@ func writers() map[string][]string {
 
 // Forget removes the tables of the components, of the CNI plugins and of the agent: this machine is no node any more.
 func Forget(ctx context.Context) error {
-	list, err := nft(ctx, "", "list", "tables")
+	list, err := listTables()
 	if err != nil {
 		return fmt.Errorf("cannot find the rules of pods and Services: %w", err)
 	}
-	if _, err := nft(ctx, removal(list), "-f", "-"); err != nil {
+	if err := nft(ctx, removal(list)); err != nil {
 		return fmt.Errorf("cannot remove the rules of pods and Services: %w", err)
 	}
 	return nil
 }
 
 // removal is the script that removes a node's tables out of a list.
-func removal(list string) string {
+func removal(list []string) string {
 	tables := []string{"table ip cni_hostport", "table ip6 cni_hostport"}
 	for _, own := range writers() {
 		tables = append(tables, own...)
 	}
 	var script strings.Builder
-	for line := range strings.Lines(list) {
-		if table := strings.TrimSpace(line); slices.Contains(tables, table) || strings.Contains(table, " kuorum-") {
+	for _, table := range list {
+		if slices.Contains(tables, table) || strings.Contains(table, " kuorum-") {
 			fmt.Fprintln(&script, "delete", table)
 		}
 	}
@@ -73,7 +84,7 @@ func (t Tables) Run(ctx context.Context) {
 	defer tick.Stop()
 	seen := map[string]bool{}
 	for {
-		if list, err := nft(ctx, "", "list", "tables"); err == nil {
+		if list, err := listTables(); err == nil {
 			t.look(ctx, list, seen)
 			t.lead(ctx, list)
 		}
@@ -92,24 +103,22 @@ const dnsTable = "table ip kuorum-dns"
 
 // lead loads the rules for kube-dns unless they are there. They come before kube-proxy's, which refuse
 // what is sent to a Service without endpoints.
-func (t Tables) lead(ctx context.Context, list string) {
-	if has(list, dnsTable) {
+func (t Tables) lead(ctx context.Context, list []string) {
+	if slices.Contains(list, dnsTable) {
 		return
 	}
 	rule := fmt.Sprintf("policy accept; ip daddr %s meta l4proto { tcp, udp } th dport 53 dnat to %s", t.Service, t.DNS)
 	script := fmt.Sprintf("%s {\n\tchain prerouting { type nat hook prerouting priority -150; %[2]s; }\n\tchain output { type nat hook output priority -150; %[2]s; }\n}\n", dnsTable, rule)
-	if _, err := nft(ctx, script, "-f", "-"); err != nil && ctx.Err() == nil {
+	if err := nft(ctx, script); err != nil && ctx.Err() == nil {
 		t.Log.Warn("cannot lead the Service kube-dns to this machine's DNS, will try again", "reason", err)
 	}
 }
 
-func has(list, table string) bool { return strings.Contains(list+"\n", table+"\n") }
-
 // look restarts who has lost a table. seen has the tables that have been there since their components were
 // started.
-func (t Tables) look(ctx context.Context, list string, seen map[string]bool) {
+func (t Tables) look(ctx context.Context, list []string, seen map[string]bool) {
 	for component, tables := range writers() {
-		if slices.ContainsFunc(tables, func(table string) bool { return seen[table] && !has(list, table) }) {
+		if slices.ContainsFunc(tables, func(table string) bool { return seen[table] && !slices.Contains(list, table) }) {
 			t.Log.Warn("somebody has removed the rules of a component, which starts anew", "component", component)
 			if err := t.Restart(ctx, component); err != nil {
 				t.Log.Warn("cannot restart it, will try again", "component", component, "reason", err)
@@ -117,7 +126,7 @@ func (t Tables) look(ctx context.Context, list string, seen map[string]bool) {
 			}
 		}
 		for _, table := range tables {
-			seen[table] = has(list, table)
+			seen[table] = slices.Contains(list, table)
 		}
 	}
 }

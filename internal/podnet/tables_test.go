@@ -5,6 +5,7 @@ import (
 	"errors"
 	"log/slog"
 	"slices"
+	"strings"
 	"testing"
 )
 
@@ -38,7 +39,7 @@ func TestTables(t *testing.T) {
 		{"none but one of a longer name", "table ip kube-proxy-other", false, []string{"flannel", "kube-proxy"}},
 	} {
 		restarted, refuses = nil, step.refuses
-		tables.look(t.Context(), step.list, seen)
+		tables.look(t.Context(), strings.Split(step.list, "\n"), seen)
 		if slices.Sort(restarted); !slices.Equal(restarted, step.want) {
 			t.Errorf("%s: %v were restarted, want %v", step.name, restarted, step.want)
 		}
@@ -46,12 +47,12 @@ func TestTables(t *testing.T) {
 }
 
 func TestRemoval(t *testing.T) {
-	const list = "table ip kube-proxy\ntable ip6 flannel-ipv6\ntable inet kuorum-policy\ntable inet filter\ntable ip kube-proxy-other\ntable ip cni_hostport\n"
+	const list = "table ip kube-proxy\ntable ip6 flannel-ipv6\ntable inet kuorum-policy\ntable inet filter\ntable ip kube-proxy-other\ntable ip cni_hostport"
 	const want = "delete table ip kube-proxy\ndelete table ip6 flannel-ipv6\ndelete table inet kuorum-policy\ndelete table ip cni_hostport\n"
-	if got := removal(list); got != want {
+	if got := removal(strings.Split(list, "\n")); got != want {
 		t.Errorf("the script is\n%swant\n%s", got, want)
 	}
-	if got := removal(""); got != "" {
+	if got := removal(nil); got != "" {
 		t.Errorf("of nothing it removes %q", got)
 	}
 }
