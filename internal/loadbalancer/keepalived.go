@@ -108,9 +108,10 @@ func (r Router) unicast() string {
 		return ""
 	}
 	var b strings.Builder
-	fmt.Fprintf(&b, "    # Some networks lose multicast. The peers are named, and nobody else is heard. A machine\n    # that has lost its own address cannot be heard itself, and gives the virtual IP up.\n    unicast_src_ip %s\n    track_src_ip\n    check_unicast_src\n    unicast_peer {\n", r.Self)
+	fmt.Fprintf(&b, "    # Some networks lose multicast. The peers are named, and nobody else is heard. A machine\n    # that has lost its own address cannot be heard itself, and gives the virtual IP up.\n    unicast_src_ip %s\n    track_src_ip\n    check_unicast_src\n", r.Self)
+	b.WriteString("    # Nor is who has come by a router: a pod can write any source address.\n    unicast_peer {\n")
 	for _, peer := range r.Peers {
-		fmt.Fprintf(&b, "        %s\n", peer)
+		fmt.Fprintf(&b, "        %s min_ttl 255\n", peer)
 	}
 	b.WriteString("    }\n")
 	if r.Self.Is6() {

@@ -230,6 +230,14 @@ func TestRealVirtualIPLeaves(t *testing.T) {
 	}
 }
 
+// TestRealRoutedAdvertisementsAreNotHeard: a pod can write any source address, and have both machines wait for the other. It cannot
+// keep its node from counting the TTL down.
+func TestRealRoutedAdvertisementsAreNotHeard(t *testing.T) {
+	_, holder, other := settledBalancers(t)
+	holder.run("nft", "add table ip hop; add chain ip hop out { type filter hook postrouting priority 0; }; add rule ip hop out ip protocol vrrp ip ttl set 254")
+	until(t, "the other machine hears nobody, and takes the virtual IP", other.holds)
+}
+
 // TestRealVirtualIPFollowsHAProxy: the virtual IP leaves the machine whose HAProxy
 // dies, does not come back with it, and leaves one that is not heard any more, by the files
 // that are printed.
