@@ -90,7 +90,8 @@ func (s Service) reason(pool []netip.Addr) string {
 	case s.Asks == "":
 		return fmt.Sprintf("all %d addresses of %s are in use", len(pool), field)
 	case !slices.Contains(pool, parse(s.Asks)):
-		return fmt.Sprintf("loadBalancerIP %q is none of %s", s.Asks, field)
+		// The API takes any text there, and Events count against nobody's quota.
+		return fmt.Sprintf("loadBalancerIP %.64q is none of %s", s.Asks, field)
 	}
 	return fmt.Sprintf("loadBalancerIP %s is another Service's", s.Asks)
 }

@@ -59,6 +59,9 @@ func TestDecide(t *testing.T) {
 			services: []Service{with(one, func(s *Service) { s.Asks = "203.0.113.1" })}, why: `loadBalancerIP "203.0.113.1" is none of spec.network.loadBalancers`,
 		},
 		"asks for nonsense": {services: []Service{with(one, func(s *Service) { s.Asks = "any" })}, why: `loadBalancerIP "any" is none of`},
+		"asks for a megabyte": {
+			services: []Service{with(one, func(s *Service) { s.Asks = strings.Repeat("x", 1<<20) })}, why: `loadBalancerIP "` + strings.Repeat("x", 64) + `" is none of`,
+		},
 		"asks for another than it has": {
 			ledger:   Ledger{first: one.owner()},
 			services: []Service{with(one, func(s *Service) { s.Asks = "192.0.2.2" })}, want: map[string]string{"one": "192.0.2.2"},
