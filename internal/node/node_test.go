@@ -13,6 +13,7 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -176,6 +177,24 @@ func TestRetry(t *testing.T) {
 		text := log.String()
 		if strings.Count(text, "first reason") != 1 || strings.Count(text, "second reason") != 1 || strings.Count(text, "msg=done") != 1 {
 			t.Errorf("each reason is told once:\n%s", text)
+		}
+	})
+}
+
+// TestMaintain: what has worked is done again each minute, also after it has failed.
+func TestMaintain(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, cancel := context.WithTimeout(t.Context(), 150*time.Second)
+		defer cancel()
+		begin, tries := time.Now(), []time.Duration(nil)
+		testAgent(new(bytes.Buffer)).maintain(ctx, "test", func(context.Context) error {
+			if tries = append(tries, time.Since(begin).Truncate(time.Second)); len(tries)%2 == 1 {
+				return errors.New("not now")
+			}
+			return nil
+		})
+		if want := []time.Duration{0, 0, time.Minute, 2 * time.Minute}; !slices.Equal(tries, want) {
+			t.Errorf("tried at %v, want %v", tries, want)
 		}
 	})
 }

@@ -12,6 +12,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
+	"sync"
 	"time"
 
 	"kuorum/internal/addresspool"
@@ -306,31 +307,35 @@ func (a *Agent) giveAddresses(ctx context.Context) {
 	}
 }
 
-// applyObjects gives the system's own parts their permissions, and this
-// server its label, as soon as its API server answers.
+// applyObjects gives the system's own parts their permissions as soon as this server's API server answers. Then it keeps what
+// people delete: the Service kube-dns, and this server's label, which goes with a Node that its kubelet makes anew.
 func (a *Agent) applyObjects(ctx context.Context) error {
 	client := a.server.api
 	if err := a.supervisor.Wait(ctx, "kube-apiserver"); err != nil {
 		return nil //nolint:nilerr // ctx has ended
 	}
 	a.retry(ctx, "apply system objects", func(ctx context.Context) error {
-		for _, o := range slices.Concat(component.SystemObjects(), component.ElectionObjects(a.spec.Load()), component.DNSObjects(a.spec.Load())) {
-			if err := client.apply(ctx, o); err != nil {
-				return err
-			}
-		}
-		return nil
+		return client.apply(ctx, slices.Concat(component.SystemObjects(), component.ElectionObjects(a.spec.Load()))...)
 	})
-	label := func(ctx context.Context) error { return client.labelServer(ctx, a.machine.Node.Name) }
-	a.retry(ctx, "label the node", label)
+	dns := func(ctx context.Context) error { return client.apply(ctx, component.DNSObjects(a.spec.Load())...) }
+	var beside sync.WaitGroup // it may fail for good: another Service can have taken its address
+	beside.Go(func() { a.maintain(ctx, "apply the Service kube-dns", dns) })
+	a.maintain(ctx, "label the node", func(ctx context.Context) error { return client.labelServer(ctx, a.machine.Node.Name) })
+	beside.Wait()
+	return nil
+}
+
+// maintain is retry, and then does it again each minute until ctx ends.
+func (a *Agent) maintain(ctx context.Context, what string, do func(context.Context) error) {
+	a.retry(ctx, what, do)
 	again := time.NewTicker(time.Minute)
 	defer again.Stop()
 	for {
 		select {
 		case <-ctx.Done():
-			return nil
+			return
 		case <-again.C:
-			_ = label(ctx) // somebody may have deleted the Node, and its kubelet made it anew; or makes it by the next time
+			_ = do(ctx) // it may work the next time
 		}
 	}
 }
@@ -338,17 +343,21 @@ func (a *Agent) applyObjects(ctx context.Context) error {
 // nodesPath is where the API has its nodes.
 const nodesPath = "/api/v1/nodes/"
 
-// roleLabel marks a server as kubectl and the books know it; a kubelet may
-// not give itself this label (NodeRestriction).
+// roleLabel marks a server as kubectl and the books know it; a kubelet may not give itself this label (NodeRestriction).
 const roleLabel = `{"metadata":{"labels":{"node-role.kubernetes.io/control-plane":""}}}`
 
 // apiClient is what an agent asks its own API server.
 type apiClient struct{ *kubeapi.Client }
 
-// apply creates or updates o by server-side apply (KEP-555), taking over
+// apply creates or updates objects by server-side apply (KEP-555), taking over
 // fields that somebody else has changed: these objects are the system's.
-func (c apiClient) apply(ctx context.Context, o component.Object) error {
-	return c.Patch(ctx, o.Path+"?fieldManager=kuorum&force=true", kubeapi.Apply, o.Body)
+func (c apiClient) apply(ctx context.Context, objects ...component.Object) error {
+	for _, o := range objects {
+		if err := c.Patch(ctx, o.Path+"?fieldManager=kuorum&force=true", kubeapi.Apply, o.Body); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 func (c apiClient) labelServer(ctx context.Context, name string) error {
