@@ -329,12 +329,14 @@ add chain inet probe after { type nat hook postrouting priority srcnat; }
 add rule inet probe after masquerade fully-random
 `
 
-// TryRules tries whether the kernel takes the rules that Services and NetworkPolicies need, in a network namespace that
-// ends with the call. It loads none, and needs root's rights.
+// TryRules tries whether the kernel takes the rules that Services and NetworkPolicies need, and lets them remove connections,
+// in a network namespace that ends with the call. It loads none, and needs root's rights.
 func TryRules(ctx context.Context) error {
 	return elsewhere(NetworkNamespace, func() error {
-		_, err := Nft(ctx, rules, "-c", "-f", "-")
-		return err
+		if _, err := Nft(ctx, rules, "-c", "-f", "-"); err != nil {
+			return err
+		}
+		return ForgetConnections(netip.IPv4Unspecified())
 	})
 }
 
