@@ -10,7 +10,7 @@
 //	go run ./bench/lab change [-n 5] [-servers 3]
 //	go run ./bench/lab status [-n 5]
 //	go run ./bench/lab write [-n 5] [-for 10s]
-//	go run ./bench/lab pods [-n 100]
+//	go run ./bench/lab pods [-n 100] [-for 60s]
 //	go run ./bench/lab overlay [-n 5] [-for 5s]
 //	go run ./bench/lab calm [-for 30m]
 package main
@@ -89,7 +89,7 @@ func run(args []string) error {
 	case "write":
 		return b.write(*n, *length)
 	case "pods":
-		return b.pods(*n)
+		return b.pods(*n, *length)
 	case "overlay":
 		return b.overlay(*n, *length)
 	case "calm":
@@ -148,18 +148,24 @@ func (b bench) idle(settle, length time.Duration) error {
 	if _, err := b.start(); err != nil {
 		return err
 	}
+	cores, err := b.cores(settle, length)
+	if err != nil {
+		return err
+	}
+	fmt.Printf("%d servers, idle for %v: %.3f cores over %v\n\n", b.servers, settle, cores, length)
+	return b.memory()
+}
+
+// cores waits, and then tells how many the lab keeps busy.
+func (b bench) cores(settle, length time.Duration) (float64, error) {
 	<-time.After(settle)
 	before, err := b.group.CPU()
 	if err != nil {
-		return err
+		return 0, err
 	}
 	<-time.After(length)
 	after, err := b.group.CPU()
-	if err != nil {
-		return err
-	}
-	fmt.Printf("%d servers, idle for %v: %.3f cores over %v\n\n", b.servers, settle, (after-before).Seconds()/length.Seconds(), length)
-	return b.memory()
+	return (after - before).Seconds() / length.Seconds(), err
 }
 
 // memory prints the proportional set size of every program, all of its

@@ -21,8 +21,8 @@ spec: {servers: 1, kubernetes: {maxPods: 300}, network: {podPrefix: 23}}
 `
 
 // pods starts n pods on one node, whose image is there, five a second, and tells how long each takes
-// from its creation until it is Ready, as somebody sees it who watches.
-func (b bench) pods(n int) error {
+// from its creation until it is Ready, as somebody sees it who watches. Then what the node takes while they do nothing.
+func (b bench) pods(n int, length time.Duration) error {
 	dir, err := os.MkdirTemp("", "kuorum-bench-")
 	if err != nil {
 		return err
@@ -63,6 +63,11 @@ func (b bench) pods(n int) error {
 		}
 	}
 	table(fmt.Sprintf("%d pods on one node, 5 a second, s", n), map[string][]float64{"a pod is Ready after": took})
+	cores, err := b.cores(20*time.Second, length)
+	if err != nil {
+		return err
+	}
+	fmt.Printf("\nthe lab with these pods, idle: %.3f cores over %v\n", cores, length)
 	return nil
 }
 
