@@ -64,7 +64,7 @@ type Body struct {
 
 // Node is one machine.
 type Node struct {
-	// Name is a DNS label of at most 40 characters and also the host name.
+	// Name is a DNS label of at most 40 characters, and in a lab also the host name.
 	// It and Role have no default: a listed node says both.
 	Name string `json:"name"`
 	Role Role   `json:"role"`
