@@ -17,7 +17,8 @@ type inventory struct {
 
 // count prints an inventory on a machine. Chains may stay that do nothing: those of a Service that is gone, until
 // kube-proxy's next change, those of an iptables that specs have called, and those of the plugin for ports of hosts.
-const count = `ls /proc | grep -c '^[0-9]'
+// The shell counts processes itself: of a pipe's own, some might be there by then, and others not.
+const count = `set -- /proc/[0-9]*; echo $#
 wc -l </proc/1/mountinfo
 rules=$(nft list ruleset) || exit 1
 echo "$rules" | sed '/^table ip6* cni_hostport /,/^}/{/dnat/!d}' | grep '^[[:blank:]][[:blank:]]' | grep -vc 'type .* hook'
