@@ -181,20 +181,24 @@ func TestRetry(t *testing.T) {
 	})
 }
 
-// TestMaintain: what has worked is done again each minute, also after it has failed.
+// TestMaintain: what has worked is done again each minute. Where that fails it is told, and not left until the next.
 func TestMaintain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 150*time.Second)
 		defer cancel()
 		begin, tries := time.Now(), []time.Duration(nil)
-		testAgent(new(bytes.Buffer)).maintain(ctx, "test", func(context.Context) error {
-			if tries = append(tries, time.Since(begin).Truncate(time.Second)); len(tries)%2 == 1 {
+		var log bytes.Buffer
+		testAgent(&log).maintain(ctx, "test", func(context.Context) error {
+			if tries = append(tries, time.Since(begin).Truncate(time.Second)); slices.Contains([]int{1, 3, 4}, len(tries)) {
 				return errors.New("not now")
 			}
 			return nil
 		})
-		if want := []time.Duration{0, 0, time.Minute, 2 * time.Minute}; !slices.Equal(tries, want) {
+		if want := []time.Duration{0, 0, time.Minute, time.Minute, time.Minute, 2 * time.Minute}; !slices.Equal(tries, want) {
 			t.Errorf("tried at %v, want %v", tries, want)
+		}
+		if told := strings.Count(log.String(), "not now"); told != 2 {
+			t.Errorf("it has told of %d failures, want the first and the later one:\n%s", told, &log)
 		}
 	})
 }

@@ -328,14 +328,14 @@ func (a *Agent) applyObjects(ctx context.Context) error {
 // maintain is retry, and then does it again each minute until ctx ends.
 func (a *Agent) maintain(ctx context.Context, what string, do func(context.Context) error) {
 	a.retry(ctx, what, do)
-	again := time.NewTicker(time.Minute)
-	defer again.Stop()
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-again.C:
-			_ = do(ctx) // it may work the next time
+		case <-time.After(time.Minute):
+		}
+		if do(ctx) != nil { // retry would log each success
+			a.retry(ctx, what, do)
 		}
 	}
 }
@@ -349,8 +349,7 @@ const roleLabel = `{"metadata":{"labels":{"node-role.kubernetes.io/control-plane
 // apiClient is what an agent asks its own API server.
 type apiClient struct{ *kubeapi.Client }
 
-// apply creates or updates objects by server-side apply (KEP-555), taking over
-// fields that somebody else has changed: these objects are the system's.
+// apply creates or updates objects by server-side apply (KEP-555), and takes over fields that others have changed: they are the system's.
 func (c apiClient) apply(ctx context.Context, objects ...component.Object) error {
 	for _, o := range objects {
 		if err := c.Patch(ctx, o.Path+"?fieldManager=kuorum&force=true", kubeapi.Apply, o.Body); err != nil {
