@@ -146,9 +146,9 @@ func (k *Keeper) arrive(box Sandbox) (leave func()) {
 	}
 }
 
-// cleanse has the kernel forget the connections that others have had at the addresses of pods that arrive: no policy is asked about
-// packets of those. It is for pods whose policies are loaded, so that no new ones come about, and for all of them at once.
-func (k *Keeper) cleanse(loaded map[Sandbox]netpolicy.Pod) error {
+// forgetFormer has the kernel forget the connections that others have had at the addresses of pods that arrive: no policy is asked
+// about packets of those. It is for pods whose policies are loaded, so that no new ones come about, and for all of them at once.
+func (k *Keeper) forgetFormer(loaded map[Sandbox]netpolicy.Pod) error {
 	var boxes []Sandbox
 	var addresses []netip.Addr
 	k.mu.Lock()

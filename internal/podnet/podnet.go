@@ -229,7 +229,7 @@ func (k *Keeper) align(ctx context.Context) (ok bool) {
 		err = k.load(ctx, world)
 	}
 	if err == nil {
-		err = k.cleanse(here)
+		err = k.forgetFormer(here)
 	}
 	if ctx.Err() != nil {
 		return true
