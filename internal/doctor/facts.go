@@ -21,7 +21,7 @@ type Facts struct {
 	Overlay     bool     // the kernel has the file system
 	NoNamespace []string // kinds of namespaces that the kernel lacks
 	Nft         string   // version; empty: there is no such program
-	NoRules     string   // why the kernel refuses rules that are needed; empty: it takes them, or was not asked
+	NoRules     string   // what of netfilter the kernel refuses, as host.TryRules says it; empty: nothing, or it was not asked
 	CgroupV1    bool
 	Controllers []string // of control groups
 	Memory      Memory

@@ -92,7 +92,8 @@ func (f Facts) nft() Check {
 		return c.found(StateFailed, fmt.Sprintf("the program nft is too old: %s, it must be %s", f.Nft, leastNft), do)
 	case f.NoRules != "":
 		c.Why = f.NoRules
-		return c.found(StateFailed, "this kernel lacks rules of nftables that Services need", "restart this computer if its kernel was upgraded, else use a kernel of a distribution; on Windows: wsl --update")
+		return c.found(StateFailed, "this kernel lacks parts of netfilter that Services or NetworkPolicies need",
+			"restart this computer if its kernel was upgraded, else use a kernel of a distribution; on Windows: wsl --update")
 	}
 	return c
 }

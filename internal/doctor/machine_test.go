@@ -44,7 +44,7 @@ func TestMachine(t *testing.T) {
 		{"an old nft", func(f *Facts) { f.Nft = "0.9.8" }, "failed nft: the program nft is too old: 0.9.8, it must be 1.0.1"},
 		{"a nearly old enough nft", func(f *Facts) { f.Nft = "1.0.0" }, "failed nft: the program nft is too old: 1.0.0, it must be 1.0.1"},
 		{"just new enough", func(f *Facts) { f.Nft, f.Release = "1.0.1", "5.13" }, ""},
-		{"a kernel for one purpose", func(f *Facts) { f.NoRules = "fib: No such file or directory" }, "failed nft: this kernel lacks rules of nftables that Services need"},
+		{"a kernel for one purpose", func(f *Facts) { f.NoRules = "fib: No such file or directory" }, "failed nft: this kernel lacks parts of netfilter that Services or NetworkPolicies need"},
 		{"an nft of unknown age", func(f *Facts) { f.Nft = "unknown" }, ""},
 		{"an old kernel", func(f *Facts) { f.Release = "5.10.0-30-amd64" }, "failed kernel: the kernel is too old: 5.10.0-30-amd64, it must be 5.13"},
 		{"a kernel of few words", func(f *Facts) { f.Release = "5" }, "failed kernel: the kernel is too old: 5, it must be 5.13"},
