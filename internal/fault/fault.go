@@ -30,7 +30,7 @@ const (
 	EndTimer   = "timer"           // its time was over
 	EndHeal    = "heal"            // somebody healed it
 	EndMachine = "machine off"     // the machine lost its power, was shut down or restarted
-	EndKill    = "killed"          // the component that stood still was killed
+	EndKill    = "killed"          // the component that stood still was killed, or told to end
 	EndGone    = "machine removed" // it is not in the lab any more
 	EndLab     = "lab stopped"
 )

@@ -140,7 +140,7 @@ func (k *Keeper) act(ctx context.Context, f Fault) error {
 	case f.Kind == Cut:
 		return k.load(ctx, Rules(append(k.ledger.Active(), f), k.machines.Ports()))
 	case f.Kind == Stop:
-		return k.machines.Signal(machine, component, syscall.SIGTERM)
+		return k.endComponent(ctx, machine, component, syscall.SIGTERM)
 	case f.Kind == Pause && component == "":
 		return k.machines.Freeze(ctx, machine)
 	case f.Kind == Pause:
@@ -148,15 +148,22 @@ func (k *Keeper) act(ctx context.Context, f Fault) error {
 	case component == "":
 		return k.machines.PowerOff(ctx, machine)
 	}
-	if err := k.machines.Signal(machine, component, syscall.SIGKILL); err != nil {
+	return k.endComponent(ctx, machine, component, syscall.SIGKILL)
+}
+
+// endComponent sends the signal, and heals the pauses of all that end by it: their successors do not stand
+// still. An agent that is told to end stops its components; one that is killed leaves them as they are.
+func (k *Keeper) endComponent(ctx context.Context, machine, component string, sig syscall.Signal) error {
+	if err := k.machines.Signal(machine, component, sig); err != nil {
 		return err
 	}
-	for _, paused := range k.ledger.Active() { // its successor does not stand still
-		if paused.holds(machine) && paused.Resolved.Component == component {
-			k.end(paused, EndKill)
-		}
-	}
-	return nil
+	all := component == Agent && sig == syscall.SIGTERM
+	ending := slices.DeleteFunc(k.ledger.Active(), func(f Fault) bool {
+		still := f.Resolved.Component
+		return !f.holds(machine) || still == "" || still != component && !all
+	})
+	_, err := k.healAll(ctx, ending, EndKill)
+	return err
 }
 
 // Heal mends the faults of these IDs, all active ones when there are none, and
@@ -245,10 +252,13 @@ func (k *Keeper) MachineOff(machine string, at time.Time) {
 	k.wake()
 }
 
-// Refresh follows the lab when machines have come, gone, or got another cable.
+// Refresh follows the lab when machines have come, gone, or got another cable. It goes to
+// its end when ctx ends: the rules of a cut that is closed would be nobody's.
 func (k *Keeper) Refresh(ctx context.Context) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
+	limited, cancel := context.WithTimeout(context.WithoutCancel(ctx), patience)
+	defer cancel()
 	ports := k.machines.Ports()
 	exists := func(machine string) bool { return ports[machine] != "" }
 	cuts := false
@@ -263,7 +273,7 @@ func (k *Keeper) Refresh(ctx context.Context) error {
 	if !cuts {
 		return nil
 	}
-	return k.load(ctx, Rules(k.ledger.Active(), ports))
+	return k.load(limited, Rules(k.ledger.Active(), ports))
 }
 
 // Close heals everything because the lab ends.

@@ -75,7 +75,10 @@ func (l *fakeLab) Signal(name, component string, sig syscall.Signal) error {
 	return l.note("%s/%s %d", name, component, sig)
 }
 
-func (l *fakeLab) load(_ context.Context, rules string) error {
+func (l *fakeLab) load(ctx context.Context, rules string) error {
+	if ctx.Err() != nil {
+		return ctx.Err()
+	}
 	return l.note("drop %d", strings.Count(rules, " drop\n"))
 }
 
@@ -281,6 +284,42 @@ func TestKilledWhilePaused(t *testing.T) {
 	l.gone = true
 	if healed, err := k.Heal(t.Context()); err != nil || len(healed) != 1 {
 		t.Errorf("healed %+v, %v", healed, err)
+	}
+}
+
+// TestStoppedWhilePaused: a pause that outlived its process would keep the next one of that component from ending.
+func TestStoppedWhilePaused(t *testing.T) {
+	t.Parallel()
+	for _, test := range []struct {
+		order      Order
+		does, ends string
+	}{
+		{Order{Kind: Stop, Target: "cp1/etcd"}, "cp1/etcd 15; cp1/etcd 18", "f1 killed, f2, f3, f4, f5 once"},
+		{Order{Kind: Stop, Target: "cp1/agent"}, "cp1/agent 15; cp1/etcd 18; cp1/agent 18", "f1 killed, f2 killed, f3, f4, f5 once"},
+		{Order{Kind: Kill, Target: "cp1/agent"}, "cp1/agent 9; cp1/agent 18", "f1, f2 killed, f3, f4, f5 once"},
+	} {
+		k, l := newKeeper(t, filepath.Join(t.TempDir(), "faults"))
+		for _, still := range []string{"cp1/etcd", "cp1/agent", "cp1", "cp2/etcd"} {
+			mustMake(t, k, Order{Kind: Pause, Target: still})
+		}
+		l.took()
+		mustMake(t, k, test.order)
+		if did, got := l.took(), ends(k); did != test.does || got != test.ends {
+			t.Errorf("%+v did %q, and left %s", test.order, did, got)
+		}
+	}
+}
+
+// TestCutGoesWithItsMachineAfterAnInterrupt: else the next machine at that address is cut off, by nothing that is listed.
+func TestCutGoesWithItsMachineAfterAnInterrupt(t *testing.T) {
+	t.Parallel()
+	k, l := newKeeper(t, filepath.Join(t.TempDir(), "faults"))
+	mustMake(t, k, Order{Kind: Cut, Target: "cp3"})
+	delete(l.ports, "cp3")
+	interrupted, cancel := context.WithCancel(t.Context())
+	cancel()
+	if err, did := k.Refresh(interrupted), l.took(); err != nil || did != "drop 2; drop 0" {
+		t.Errorf("it did %q: %v", did, err)
 	}
 }
 

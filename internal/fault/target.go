@@ -15,6 +15,9 @@ const (
 	VIP    = "vip"
 )
 
+// Agent is a node's agent among its components, and the command that it is.
+const Agent = "agent"
+
 // Words stand for a machine wherever its name may stand. Who resolves names
 // (Machines.Resolve) must know all of them.
 func Words() []string { return []string{Leader, VIP} }

@@ -27,9 +27,6 @@ import (
 // leadership over and the API server finishes its requests.
 const stopTimeout = 90 * time.Second
 
-// agentName is the command that an agent is, and its name among components.
-const agentName = "agent"
-
 // kubeletSysctls are the kernel settings that a kubelet insists on. Machines
 // see them as set, so that the host's are not written.
 func kubeletSysctls() map[string]string {
@@ -273,15 +270,15 @@ func (m *Machine) signal(name string, sig syscall.Signal) error {
 	if m.init == nil {
 		return fmt.Errorf("%w: %w", offProblem(m.Node.Name), host.ErrGone)
 	}
-	if name == agentName {
-		pid, start, err := host.FindChild(m.init.Process.Pid, agentName)
+	if name == fault.Agent {
+		pid, start, err := host.FindChild(m.init.Process.Pid, fault.Agent)
 		if err != nil {
 			return err
 		}
 		return host.SignalOther(pid, start, sig)
 	}
 	records := filepath.Join("/proc", strconv.Itoa(m.init.Process.Pid), "root", component.RunDir, "components")
-	if err := fault.CheckName("component of "+m.Node.Name, name, append(supervise.Recorded(records), agentName)); err != nil {
+	if err := fault.CheckName("component of "+m.Node.Name, name, append(supervise.Recorded(records), fault.Agent)); err != nil {
 		return fmt.Errorf("%w: %w", err, host.ErrGone)
 	}
 	pid, start, err := supervise.Find(records, name)
@@ -380,7 +377,7 @@ func newMachine(l *Lab, node cluster.Node, hierarchies []host.Hierarchy) (*Machi
 			Address:     netip.PrefixFrom(address, network.Bits()),
 			Gateway:     network.Masked().Addr().Next(),
 			IPv6:        l.secondNetwork(),
-			Agent:       []string{programPath, agentName, "--bundle", inside, "--machines", strconv.Itoa(len(l.Spec.Spec.Nodes))},
+			Agent:       []string{programPath, fault.Agent, "--bundle", inside, "--machines", strconv.Itoa(len(l.Spec.Spec.Nodes))},
 			Tools:       append(Tools(), StandIns()...),
 			Hierarchies: hierarchies,
 		},
