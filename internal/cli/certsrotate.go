@@ -147,7 +147,7 @@ func (c *caRotation) connect() error {
 		if err != nil {
 			return err
 		}
-		if has, err := k.Has(l.Context()); err != nil || !has {
+		if has, err := l.IsIn(k); err != nil || !has {
 			return err // it was made with --no-kubeconfig
 		}
 		k.Switch = false

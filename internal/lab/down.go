@@ -2,10 +2,12 @@ package lab
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"syscall"
@@ -24,8 +26,6 @@ type Down struct {
 	KubeconfigFile kubeconfig.File
 
 	busy *os.File
-	// kubeconfigs are other files than KubeconfigFile that may have the lab.
-	kubeconfigs []string
 }
 
 // Steps is the whole procedure. Each step may be run again, also over what an
@@ -128,10 +128,7 @@ func (d *Down) removeCgroups(ctx context.Context) error {
 // interrupted removal leaves no lab that looks whole.
 func (d *Down) removeFiles(context.Context) error {
 	l := d.Store.lab(d.Name)
-	if whole, err := d.Store.Open(d.Name); err == nil {
-		d.kubeconfigs = whole.State.Kubeconfigs
-	}
-	if err := os.Remove(l.path("state.json")); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err := os.Rename(l.path("state.json"), l.dir+lastState); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("cannot remove lab %s: %w", d.Name, err)
 	}
 	if err := os.RemoveAll(l.dir); err != nil {
@@ -140,25 +137,43 @@ func (d *Down) removeFiles(context.Context) error {
 	return nil
 }
 
-// forget removes the lab from the kubeconfigs of all who have brought it up, the user's last, and
-// then the file by which it is known when nothing else of it is left. The directory that held
+// forget removes the lab from the kubeconfigs of all who have brought it up, and then the
+// files by which it is known when nothing else of it is left. The directory that held
 // all labs goes when it is empty, bundles stay for the next `up`.
 func (d *Down) forget(context.Context) error {
-	var others error // they keep nobody from trying again
-	for _, path := range d.kubeconfigs {
-		other := kubeconfig.File{Path: path, UID: -1, GID: -1} // it keeps its owner
-		if path != d.KubeconfigFile.Path {
-			others = errors.Join(others, other.Remove(contextName(d.Name)))
-		}
+	own, err := filepath.Abs(d.KubeconfigFile.Path)
+	if err != nil {
+		return err
 	}
-	if d.KubeconfigFile.Path != "" {
-		if err := d.KubeconfigFile.Remove(contextName(d.Name)); err != nil {
+	l := d.Store.lab(d.Name)
+	var others error // they keep nobody from being rid of the lab
+	for _, path := range l.lastKubeconfigs(own) {
+		if path != own {
+			other := kubeconfig.File{Path: path, UID: -1, GID: -1} // it keeps its owner
+			others = errors.Join(others, other.Remove(l.Context()))
+		} else if err := d.KubeconfigFile.Remove(l.Context()); err != nil {
 			return errors.Join(err, others)
 		}
 	}
-	if err := os.Remove(d.Store.lab(d.Name).dir + verbLock); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("cannot remove the lock of lab %s: %w", d.Name, err)
+	for _, suffix := range []string{lastState, verbLock} {
+		if err := os.Remove(l.dir + suffix); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return fmt.Errorf("cannot remove lab %s: %w", d.Name, err)
+		}
 	}
 	_ = os.Remove(d.Store.labs()) // only when it is empty
 	return others
+}
+
+// lastKubeconfigs are those that a lab was merged into whose files are gone. In any other its name is that
+// of a lab elsewhere on the host (KUORUM_STATE). Where its state is damaged the user's own is the best guess.
+func (l *Lab) lastKubeconfigs(own string) []string {
+	data, err := os.ReadFile(l.dir + lastState)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	var state State
+	if err != nil || json.Unmarshal(data, &state) != nil {
+		return []string{own}
+	}
+	return state.Kubeconfigs
 }

@@ -89,7 +89,7 @@ func (s Store) Open(name string) (*Lab, error) {
 }
 
 // Names lists the labs of this host in order of name, those whose creation or
-// removal was interrupted included.
+// removal was interrupted included. What else is in their directory is not ours to remove.
 func (s Store) Names() ([]string, error) {
 	entries, err := os.ReadDir(s.labs())
 	if errors.Is(err, fs.ErrNotExist) {
@@ -100,16 +100,24 @@ func (s Store) Names() ([]string, error) {
 	}
 	var names []string
 	for _, e := range entries {
-		name, _ := strings.CutSuffix(e.Name(), verbLock) // all that an early kill left
-		names = append(names, name)
+		suffix := filepath.Ext(e.Name())
+		if suffix == verbLock || suffix == lastState {
+			names = append(names, strings.TrimSuffix(e.Name(), suffix))
+		} else if _, err := os.Stat(s.lab(e.Name()).path("state.json")); err == nil {
+			names = append(names, e.Name())
+		}
 	}
 	slices.Sort(names)
 	return slices.Compact(names), nil
 }
 
-// verbLock ends the name of the file, beside a lab's directory, that keeps two
-// of up and down from working on it at a time.
-const verbLock = ".lock"
+// The names of two files beside a lab's directory end so.
+const (
+	// verbLock keeps two of up and down from working on it at a time. It comes first and goes last.
+	verbLock = ".lock"
+	// lastState is its state.json while it is removed: that tells which kubeconfigs still have it.
+	lastState = ".removed"
+)
 
 func (s Store) lab(name string) *Lab {
 	return &Lab{Name: name, dir: filepath.Join(s.labs(), name), exe: s.Exe}

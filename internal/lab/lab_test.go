@@ -21,7 +21,6 @@ import (
 
 	"kuorum/internal/cluster"
 	"kuorum/internal/keyring"
-	"kuorum/internal/kubeconfig"
 	"kuorum/internal/membership"
 	"kuorum/internal/pki"
 )
@@ -224,7 +223,7 @@ func readFile(t *testing.T, path string) []byte {
 func TestInterruptedCreate(t *testing.T) {
 	s, l := testLab(t)
 	stale := filepath.Join(l.machineDir("cp1"), "var", "stale")
-	if err := errors.Join(os.Remove(l.path("state.json")), os.MkdirAll(stale, 0o755)); err != nil {
+	if err := errors.Join(os.WriteFile(l.dir+verbLock, nil, 0o600), os.Remove(l.path("state.json")), os.MkdirAll(stale, 0o755)); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := s.Open("one"); !errors.Is(err, ErrNoLab) {
@@ -250,7 +249,6 @@ func TestInterruptedCreate(t *testing.T) {
 	}
 }
 
-// TestRunning also sees that asking makes nothing: an `up` that is refused asks as well.
 func TestOneVerbAtATime(t *testing.T) {
 	_, l := testLab(t)
 	busy, err := lockVerb(l)
@@ -283,52 +281,6 @@ func TestGroupsAreApart(t *testing.T) {
 	spec.Spec.Nodes[0].Name = ownGroup
 	if spec.Validate() == nil {
 		t.Errorf("a machine may be called %s", ownGroup)
-	}
-}
-
-// TestDownWithABadKubeconfig: the files go first, so that a full disk is no more.
-func TestDownWithABadKubeconfig(t *testing.T) {
-	s, l := testLab(t)
-	config := filepath.Join(t.TempDir(), "config")
-	if err := os.WriteFile(config, []byte("{"), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	d := &Down{Store: s, Name: l.Name, KubeconfigFile: kubeconfig.File{Path: config}}
-	t.Cleanup(func() { _ = d.Close() })
-	var err error
-	for _, step := range d.Steps() {
-		if err = step.Do(t.Context()); err != nil {
-			break
-		}
-	}
-	if _, gone := os.Stat(l.dir); err == nil || !errors.Is(gone, fs.ErrNotExist) {
-		t.Errorf("the lab's files: %v; the kubeconfig: %v", gone, err)
-	}
-	if names, err := s.Names(); err != nil || len(names) != 1 {
-		t.Errorf("nobody can try again: %v, %v", names, err)
-	}
-}
-
-// TestDownCleansAllKubeconfigs: who brings a lab up as root may remove it by sudo.
-func TestDownCleansAllKubeconfigs(t *testing.T) {
-	s, l := testLab(t)
-	other := kubeconfig.File{Path: filepath.Join(t.TempDir(), "config"), UID: -1, GID: -1}
-	u := &Up{lab: l, KubeconfigFile: other}
-	if err := errors.Join(u.merge(t.Context()), u.merge(t.Context())); err != nil {
-		t.Fatal(err)
-	}
-	if has, err := other.Has(l.Context()); err != nil || !has {
-		t.Fatalf("it was not merged: %v", err)
-	}
-	d := &Down{Store: s, Name: l.Name, KubeconfigFile: kubeconfig.File{Path: filepath.Join(t.TempDir(), "mine"), UID: -1, GID: -1}}
-	t.Cleanup(func() { _ = d.Close() })
-	for _, step := range d.Steps() {
-		if err := step.Do(t.Context()); err != nil {
-			t.Fatal(err)
-		}
-	}
-	if has, err := other.Has(l.Context()); err != nil || has {
-		t.Errorf("it is still there: %v", err)
 	}
 }
 

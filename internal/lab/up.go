@@ -319,6 +319,15 @@ func (u *Up) merge(context.Context) error {
 	return u.KubeconfigFile.Merge(u.lab.Kubeconfig(), u.lab.Context())
 }
 
+// IsIn tells whether a user's kubeconfig has this lab, and no other of its name (KUORUM_STATE).
+func (l *Lab) IsIn(k kubeconfig.File) (bool, error) {
+	file, err := filepath.Abs(k.Path)
+	if err != nil || !slices.Contains(l.State.Kubeconfigs, file) {
+		return false, err
+	}
+	return k.Has(l.Context())
+}
+
 // firstDifference names the first line in which two texts differ.
 func firstDifference(have, want string) string {
 	a, b := strings.Split(have, "\n"), strings.Split(want, "\n")

@@ -166,6 +166,9 @@ func TestPruneWaitsForLabs(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+	if err := l.writeState(); err != nil {
+		t.Fatal(err)
+	}
 	held, err := lock(l.path("lab.lock"))
 	if err != nil {
 		t.Fatal(err)

@@ -1,0 +1,115 @@
+package lab
+
+import (
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"kuorum/internal/kubeconfig"
+)
+
+// newKubeconfig is a user's, with those labs in it.
+func newKubeconfig(t *testing.T, labs ...*Lab) kubeconfig.File {
+	t.Helper()
+	file := kubeconfig.File{Path: filepath.Join(t.TempDir(), "config"), UID: -1, GID: -1}
+	for _, l := range labs {
+		if err := (&Up{lab: l, KubeconfigFile: file}).merge(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		if has, err := file.Has(l.Context()); err != nil || !has {
+			t.Fatalf("it was not merged: %v", err)
+		}
+	}
+	return file
+}
+
+// takeDown runs the steps of a down of the lab "one", but for so many of the last.
+func takeDown(t *testing.T, s Store, own kubeconfig.File, but int) error {
+	t.Helper()
+	d := &Down{Store: s, Name: "one", KubeconfigFile: own}
+	steps := d.Steps()
+	for _, step := range steps[:len(steps)-but] {
+		if err := step.Do(t.Context()); err != nil {
+			return errors.Join(err, d.Close())
+		}
+	}
+	return d.Close()
+}
+
+// TestDownWithABadKubeconfig: the files go first, so that a full disk is no more.
+func TestDownWithABadKubeconfig(t *testing.T) {
+	s, l := testLab(t)
+	own := newKubeconfig(t, l)
+	if err := os.WriteFile(own.Path, []byte("{"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	err := takeDown(t, s, own, 0)
+	if _, gone := os.Stat(l.dir); err == nil || !errors.Is(gone, fs.ErrNotExist) {
+		t.Errorf("the lab's files: %v; the kubeconfig: %v", gone, err)
+	}
+	if names, err := s.Names(); err != nil || len(names) != 1 {
+		t.Errorf("nobody can try again: %v, %v", names, err)
+	}
+}
+
+// TestDownCleansAllKubeconfigs: who brings a lab up as root may remove it by sudo.
+func TestDownCleansAllKubeconfigs(t *testing.T) {
+	for name, before := range map[string]func(Store, *Lab) error{
+		"at once":                     func(Store, *Lab) error { return nil },
+		"after an interrupted one":    func(s Store, _ *Lab) error { return takeDown(t, s, newKubeconfig(t), 1) },
+		"with a damaged cluster.yaml": func(_ Store, l *Lab) error { return os.WriteFile(l.path("cluster.yaml"), []byte("{"), 0o644) },
+	} {
+		s, l := testLab(t)
+		other, own := newKubeconfig(t, l, l), newKubeconfig(t, l)
+		if err := errors.Join(before(s, l), takeDown(t, s, own, 0)); err != nil {
+			t.Fatalf("%s: %v", name, err)
+		}
+		for _, file := range []kubeconfig.File{other, own} {
+			if has, err := file.Has(l.Context()); err != nil || has {
+				t.Errorf("%s: it is still in %s: %v", name, file.Path, err)
+			}
+		}
+		if _, err := os.Stat(s.labs()); !errors.Is(err, fs.ErrNotExist) {
+			t.Errorf("%s: files are left: %v", name, err)
+		}
+	}
+}
+
+func TestDownWithADamagedStateCleansTheUsersKubeconfig(t *testing.T) {
+	s, l := testLab(t)
+	own := newKubeconfig(t, l)
+	if err := errors.Join(os.WriteFile(l.path("state.json"), []byte("{"), 0o644), takeDown(t, s, own, 0)); err != nil {
+		t.Fatal(err)
+	}
+	if has, err := own.Has(l.Context()); err != nil || has {
+		t.Errorf("it is still there: %v", err)
+	}
+}
+
+func TestDownLeavesANamesakeInTheKubeconfig(t *testing.T) {
+	_, stays := testLab(t)
+	elsewhere, namesake := testLab(t)
+	own := newKubeconfig(t, stays)
+	if has, err := namesake.IsIn(own); err != nil || has {
+		t.Errorf("new authorities of the one would be written to the entry of the other: %v", err)
+	}
+	if err := takeDown(t, elsewhere, own, 0); err != nil {
+		t.Fatal(err)
+	}
+	if has, err := stays.IsIn(own); err != nil || !has {
+		t.Errorf("the lab that stays has lost its entry: %v", err)
+	}
+}
+
+// TestOtherDirectoriesAreNoLabs: down removes what has a name, and KUORUM_STATE may be somebody's home.
+func TestOtherDirectoriesAreNoLabs(t *testing.T) {
+	s := Store{Root: t.TempDir()}
+	if err := errors.Join(os.MkdirAll(filepath.Join(s.labs(), "week1"), 0o755), os.WriteFile(filepath.Join(s.labs(), "notes"), nil, 0o644)); err != nil {
+		t.Fatal(err)
+	}
+	if names, err := s.Names(); err != nil || names != nil {
+		t.Errorf("labs are %q: %v", names, err)
+	}
+}
