@@ -94,6 +94,9 @@ func (a *app) up(cmd *cobra.Command, o upOptions) error {
 		}
 		u.KubeconfigFile.Switch = !o.noSwitch
 	}
+	if u.KubeconfigFile.Path == os.DevNull { // how kubectl is told to use none
+		u.KubeconfigFile.Path = ""
+	}
 	if o.dryRun {
 		return a.printSteps(u.Steps())
 	}

@@ -21,6 +21,11 @@ import (
 // fsync, rename, fsync of the directory. Missing parent directories are made
 // with mode 0755.
 func WriteFile(path string, data []byte, mode fs.FileMode) error {
+	return WriteFileOf(-1, -1, path, data, mode)
+}
+
+// WriteFileOf is WriteFile of a file that is that user's and group's from the moment when it is there; -1: the caller's.
+func WriteFileOf(uid, gid int, path string, data []byte, mode fs.FileMode) error {
 	dir := filepath.Dir(path)
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return fmt.Errorf("cannot make the directory of %s: %w", path, err)
@@ -29,7 +34,7 @@ func WriteFile(path string, data []byte, mode fs.FileMode) error {
 	if err != nil {
 		return fmt.Errorf("cannot write %s: %w", path, err)
 	}
-	if err := errors.Join(fill(tmp, data, mode), tmp.Close()); err != nil {
+	if err := errors.Join(give(tmp, uid, gid), fill(tmp, data, mode), tmp.Close()); err != nil {
 		return errors.Join(fmt.Errorf("cannot write %s: %w", path, err), os.Remove(tmp.Name()))
 	}
 	if err := os.Rename(tmp.Name(), path); err != nil {
@@ -59,6 +64,13 @@ func RemoveFile(path string) error {
 		return err
 	}
 	return nil // nor is its directory
+}
+
+func give(f *os.File, uid, gid int) error {
+	if uid < 0 && gid < 0 {
+		return nil
+	}
+	return f.Chown(uid, gid)
 }
 
 func fill(f *os.File, data []byte, mode fs.FileMode) error {

@@ -112,7 +112,11 @@ func (k File) Has(name string) (bool, error) {
 	return config.get(contexts, name) != nil, nil
 }
 
+// load reads no device and no pipe: a write would put a file in its place.
 func load(path string) (tree, error) {
+	if special(path) {
+		return tree{}, errors.New("it is no regular file")
+	}
 	data, err := os.ReadFile(path)
 	if err != nil {
 		return tree{}, err
@@ -120,10 +124,15 @@ func load(path string) (tree, error) {
 	return parse(data)
 }
 
+func special(path string) bool {
+	info, err := os.Stat(path)
+	return err == nil && !info.Mode().IsRegular()
+}
+
 // Remove takes the entries of that name out of the file and nothing else; a
-// file that does not exist holds none.
+// file that does not exist holds none, nor does a device.
 func (k File) Remove(name string) error {
-	if _, err := os.Stat(k.Path); errors.Is(err, os.ErrNotExist) {
+	if _, err := os.Stat(k.Path); errors.Is(err, os.ErrNotExist) || special(k.Path) {
 		return nil
 	}
 	return k.modify(func(config tree) {
@@ -139,7 +148,7 @@ func (k File) Remove(name string) error {
 // modify reads, changes and writes the file under the same lock file that
 // kubectl takes (client-go's, PATH.lock).
 func (k File) modify(change func(tree)) error {
-	if err := k.makeDir(); err != nil {
+	if err := k.makeDir(filepath.Dir(k.Path)); err != nil {
 		return err
 	}
 	unlock, err := lock(k.Path)
@@ -163,26 +172,28 @@ func (k File) modify(change func(tree)) error {
 	if bytes.Equal(before, after) {
 		return nil
 	}
+	if _, err := parse(after); err != nil { // an alias has lost its anchor
+		return fmt.Errorf("cannot change %s, since other entries refer to the cluster's: it is left as it is: %w", k.Path, err)
+	}
 	return k.write(after)
 }
 
-func (k File) makeDir() error {
-	dir := filepath.Dir(k.Path)
-	if _, err := os.Stat(dir); err == nil {
-		return nil
+// makeDir gives each directory that it makes to the user, who could not pass one of root's.
+func (k File) makeDir(dir string) error {
+	if _, err := os.Stat(dir); !errors.Is(err, os.ErrNotExist) {
+		return err
 	}
-	if err := os.MkdirAll(dir, 0o700); err != nil {
+	if err := k.makeDir(filepath.Dir(dir)); err != nil {
+		return err
+	}
+	if err := os.MkdirAll(dir, 0o700); err != nil { // another may have made it just now
 		return fmt.Errorf("cannot make %s: %w", dir, err)
 	}
-	return k.own(dir)
-}
-
-func (k File) own(path string) error {
 	if k.UID < 0 {
 		return nil
 	}
-	if err := os.Chown(path, k.UID, k.GID); err != nil {
-		return fmt.Errorf("cannot give %s to its user: %w", path, err)
+	if err := os.Chown(dir, k.UID, k.GID); err != nil {
+		return fmt.Errorf("cannot give %s to its user: %w", dir, err)
 	}
 	return nil
 }
@@ -201,8 +212,5 @@ func (k File) write(data []byte) error {
 			owner.UID, owner.GID = int(stat.Uid), int(stat.Gid)
 		}
 	}
-	if err := host.WriteFile(target, data, 0o600); err != nil {
-		return err
-	}
-	return owner.own(target)
+	return host.WriteFileOf(owner.UID, owner.GID, target, data, 0o600)
 }

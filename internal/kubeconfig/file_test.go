@@ -5,6 +5,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -383,6 +384,55 @@ func TestBrokenKubeconfigStaysAsItIs(t *testing.T) {
 		}
 		if _, err := os.Stat(k.Path + ".lock"); err == nil {
 			t.Errorf("%q: the lock was left", broken)
+		}
+	}
+}
+
+// TestDeviceStaysADevice: as root a rename would put a file with an administrator's key in the place of /dev/null.
+func TestDeviceStaysADevice(t *testing.T) {
+	k := userFile(t, "")
+	if err := syscall.Mknod(k.Path, syscall.S_IFCHR|0o666, 1<<8|3); err != nil { // it takes root
+		if err := syscall.Mkfifo(k.Path, 0o666); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if err := k.Merge(ownConfig(t), name); err == nil || !strings.Contains(err.Error(), "no regular file") {
+		t.Errorf("merge says %v", err)
+	}
+	if err := k.Remove(name); err != nil {
+		t.Errorf("remove says %v", err)
+	}
+	if info, err := os.Stat(k.Path); err != nil || info.Mode().IsRegular() {
+		t.Errorf("it has become a file: %v", err)
+	}
+}
+
+// TestAliasOfOurEntry: without its anchor kubectl would read none of the user's clusters.
+func TestAliasOfOurEntry(t *testing.T) {
+	const text = "clusters:\n- {name: kuorum-one, cluster: &lab {server: 'https://a'}}\n- {name: b, cluster: *lab}\n"
+	k := userFile(t, text)
+	errMerge, errRemove := k.Merge(ownConfig(t), name), k.Remove(name)
+	if errMerge == nil || errRemove == nil || !strings.Contains(errMerge.Error(), "other entries refer") {
+		t.Errorf("merge says %v, remove %v", errMerge, errRemove)
+	}
+	if got := read(t, k.Path); got != text {
+		t.Errorf("it became %q", got)
+	}
+}
+
+func TestAllThatIsMadeIsTheUsers(t *testing.T) {
+	if os.Geteuid() != 0 {
+		t.Skip("only root gives files away")
+	}
+	home := t.TempDir()
+	k := File{Path: filepath.Join(home, ".kube", "labs", "one"), UID: 1234, GID: 1235}
+	if err := k.Merge(ownConfig(t), name); err != nil {
+		t.Fatal(err)
+	}
+	for path := k.Path; path != home; path = filepath.Dir(path) {
+		var stat syscall.Stat_t
+		if err := syscall.Stat(path, &stat); err != nil || stat.Uid != 1234 || stat.Gid != 1235 {
+			t.Errorf("%s is of %d:%d: %v", path, stat.Uid, stat.Gid, err)
 		}
 	}
 }
