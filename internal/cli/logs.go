@@ -86,14 +86,14 @@ func (a *app) logs(ctx context.Context, o logOptions) error {
 // logFiles are a machine's logs by component; "console" is its init's.
 func logFiles(l *lab.Lab, node string) (map[string]string, error) {
 	files := map[string]string{"console": l.ConsoleLog(node)}
-	paths, err := filepath.Glob(filepath.Join(l.LogDir(node), "*.log"))
-	if err != nil {
+	entries, err := os.ReadDir(l.LogDir(node))
+	if err != nil && !errors.Is(err, os.ErrNotExist) {
 		return nil, fmt.Errorf("cannot list the logs of %s: %w", node, err)
 	}
-	for _, path := range paths {
-		name := strings.TrimSuffix(filepath.Base(path), ".log")
-		if !strings.HasPrefix(name, "audit-") { // an older part of the API server's, which names it by its date
-			files[name] = path
+	for _, e := range entries {
+		name, isLog := strings.CutSuffix(e.Name(), ".log")
+		if isLog && !strings.HasPrefix(name, "audit-") { // an older part of the API server's, which names it by its date
+			files[name] = filepath.Join(l.LogDir(node), e.Name())
 		}
 	}
 	return files, nil
