@@ -20,6 +20,25 @@ import (
 	"kuorum/internal/lab"
 )
 
+// TestStateHasOneSpelling: by another one down would miss the control groups that up has made.
+func TestStateHasOneSpelling(t *testing.T) {
+	dir, link := t.TempDir(), filepath.Join(t.TempDir(), "link")
+	if err := os.Symlink(dir, link); err != nil {
+		t.Fatal(err)
+	}
+	group := func(state string) string {
+		a, _, _ := testApp(t, map[string]string{"KUORUM_STATE": state + "/not/made/yet"})
+		store, err := a.store()
+		if err != nil {
+			t.Fatal(err)
+		}
+		return store.CgroupPath("one")
+	}
+	if group(dir) != group(link) {
+		t.Errorf("one lab has %s and %s", group(dir), group(link))
+	}
+}
+
 // testApp writes to files whose content the returned functions read.
 func testApp(t *testing.T, env map[string]string) (a *app, out, talk func() string) {
 	t.Helper()
