@@ -256,15 +256,14 @@ func (a *app) inMachine(ctx context.Context, l *lab.Lab, name string, argv []str
 		return err
 	}
 	// ^C is for the program inside, which shares our terminal: we take it and do nothing, since
-	// what we ignored it would ignore as well. So it does with ^Z: a program that stands still
-	// keeps its machine from going off.
+	// what we ignored it would ignore as well.
 	own, end := context.WithCancel(context.WithoutCancel(ctx))
 	defer end()
 	defer context.AfterFunc(a.context, end)() // SIGTERM is for both
 	signal.Reset(os.Interrupt)
 	signal.Notify(make(chan os.Signal, 1), os.Interrupt)
-	signal.Ignore(syscall.SIGTSTP)
-	defer signal.Reset(os.Interrupt, syscall.SIGTSTP)
+	defer signal.Reset(os.Interrupt)
+	defer keepRunning()()
 	restore := host.KeepTerminal(in)
 	err = m.Console(own, argv, []string{"TERM=" + a.process.Env("TERM"), "LANG=" + a.process.Env("LANG"), "KUBECONFIG=" + lab.MachineKubeconfig}, lab.Streams{In: in, Out: a.process.Out, Err: a.process.Err})
 	// Killed with its machine. Who ends otherwise, also because nobody reads any more, leaves the terminal to a pager.
@@ -272,6 +271,14 @@ func (a *app) inMachine(ctx context.Context, l *lab.Lab, name string, argv []str
 		restore()
 	}
 	return err
+}
+
+// keepRunning has this process, and what it starts on a machine, ignore ^Z and what stops a job in the background, until the result is
+// called. A machine does not go off before all that ran on it was waited for, and a process that stands still waits for nobody.
+func keepRunning() (undo func()) {
+	stops := []os.Signal{syscall.SIGTSTP, syscall.SIGTTIN, syscall.SIGTTOU}
+	signal.Ignore(stops...)
+	return func() { signal.Reset(stops...) }
 }
 
 // logger writes one line of text an event, for files that people read.

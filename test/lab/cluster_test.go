@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 )
@@ -252,6 +253,16 @@ func TestConsoleIsAShell(t *testing.T) {
 	out, err := cmd.CombinedOutput()
 	if err != nil || !strings.Contains(string(out), "root@cp1:") || !strings.Contains(string(out), "no-such-program: ") {
 		t.Errorf("%v: %q", err, out)
+	}
+}
+
+// TestConsoleDoesNotStandStill for ^Z, nor as a job in the background: its machine could not go off.
+func TestConsoleDoesNotStandStill(t *testing.T) {
+	const stops = 1<<(syscall.SIGTSTP-1) | 1<<(syscall.SIGTTIN-1) | 1<<(syscall.SIGTTOU-1)
+	said := threeServers(t).on(t, "cp1", "grep", "SigIgn", "/proc/self/status")
+	var ignored uint64
+	if _, err := fmt.Sscanf(said, "SigIgn: %x", &ignored); err != nil || ignored&stops != stops {
+		t.Errorf("%s: %v", said, err)
 	}
 }
 
