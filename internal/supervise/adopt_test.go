@@ -165,6 +165,25 @@ func readyLater(p *Process) (open func()) {
 	return func() { is.Store(true) }
 }
 
+// TestAdoptedComesBackWithoutItsNeeds: a node's DNS, say, whose agent has started again while the API is away.
+func TestAdoptedComesBackWithoutItsNeeds(t *testing.T) {
+	st := newSite(t)
+	first, leave := running(t, st.dir, trio(st.journal))
+	waitReady(t, first)
+	old := pids(first)["c"]
+	leave()
+
+	processes := trio(st.journal)
+	readyLater(&processes[0])
+	s, leave := running(t, st.dir, processes)
+	if err := errors.Join(s.Wait(t.Context(), "c"), syscall.Kill(old, syscall.SIGKILL)); err != nil {
+		t.Fatal(err)
+	}
+	eventually(t, "c runs again", func() bool { pid := pids(s)["c"]; return pid != 0 && pid != old })
+	leave()
+	mustStop(t, s)
+}
+
 // TestOutdatedIsTold: what still waits to be replaced runs and is ready, and must
 // not be taken for what it is to become.
 func TestOutdatedIsTold(t *testing.T) {

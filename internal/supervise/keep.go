@@ -68,9 +68,10 @@ func (s *Supervisor) keep(ctx context.Context, u *unit) {
 func (s *Supervisor) ensure(ctx context.Context, u *unit) bool {
 	old, outdated := s.running(u)
 	if old != nil && !outdated {
+		u.adopted = true
 		return true
 	}
-	if !s.awaitNeeds(ctx, u) || !s.awaitMay(ctx, u) {
+	if (old != nil || !u.adopted) && !s.awaitNeeds(ctx, u) || !s.awaitMay(ctx, u) {
 		return false
 	}
 	// It may have ended before something that it goes with.

@@ -135,6 +135,8 @@ type unit struct {
 	neededBy []*unit       // the reverse
 	carries  []*unit       // whose With names it
 	wasReady chan struct{} // closed when it was ready for the first time
+	// adopted: its present version ran already, so what it needs has been ready, if before our time. It is keep's.
+	adopted bool
 
 	// Guarded by Supervisor.mu.
 	state  State
