@@ -68,7 +68,7 @@ func removal(list []string) string {
 }
 
 // Tables watches that the rules of other components are there, and keeps those that lead the
-// Service kube-dns to the machine's own DNS.
+// Service kube-dns to the machine's own DNS, and those that keep pods off its loopback.
 type Tables struct {
 	Service, DNS string // addresses
 	// Restore sets what the kernel must do for them, where somebody has changed that.
@@ -86,7 +86,7 @@ func (t Tables) Run(ctx context.Context) {
 	for {
 		if list, err := listTables(); err == nil {
 			t.look(ctx, list, seen)
-			t.lead(ctx, list)
+			t.load(ctx, list)
 		}
 		if err := t.Restore(); err != nil {
 			t.Log.Warn("pods may have no DNS or no way out, will try again", "reason", err)
@@ -99,18 +99,29 @@ func (t Tables) Run(ctx context.Context) {
 	}
 }
 
-const dnsTable = "table ip kuorum-dns"
-
-// lead loads the rules for kube-dns unless they are there. They come before kube-proxy's, which refuse
-// what is sent to a Service without endpoints.
-func (t Tables) lead(ctx context.Context, list []string) {
-	if slices.Contains(list, dnsTable) {
-		return
+// own are the chains of the tables that no component writes, by what nft calls those.
+func (t Tables) own() map[string]string {
+	toDNS := fmt.Sprintf("policy accept; ip daddr %s meta l4proto { tcp, udp } th dport 53 dnat to %s", t.Service, t.DNS)
+	return map[string]string{
+		// These come before kube-proxy's, which refuse what is sent to a Service without endpoints.
+		"table ip kuorum-dns": fmt.Sprintf("chain prerouting { type nat hook prerouting priority -150; %[1]s; }\n"+
+			"chain output { type nat hook output priority -150; %[1]s; }", toDNS),
+		// The link of a pod with a hostPort has route_localnet, by which it would reach all that listens on the loopback
+		// (CVE-2020-8558). kubelet's own rule against that needs iptables.
+		"table ip kuorum-loopback": "chain input { type filter hook input priority filter; policy accept; " +
+			"ip daddr != 127.0.0.0/8 accept; iif lo accept; ct state established,related accept; ct status dnat accept; drop; }",
 	}
-	rule := fmt.Sprintf("policy accept; ip daddr %s meta l4proto { tcp, udp } th dport 53 dnat to %s", t.Service, t.DNS)
-	script := fmt.Sprintf("%s {\n\tchain prerouting { type nat hook prerouting priority -150; %[2]s; }\n\tchain output { type nat hook output priority -150; %[2]s; }\n}\n", dnsTable, rule)
-	if err := nft(ctx, script); err != nil && ctx.Err() == nil {
-		t.Log.Warn("cannot lead the Service kube-dns to this machine's DNS, will try again", "reason", err)
+}
+
+// load loads those of its own tables that are not there.
+func (t Tables) load(ctx context.Context, list []string) {
+	for table, chains := range t.own() {
+		if slices.Contains(list, table) {
+			continue
+		}
+		if err := nft(ctx, table+" {\n"+chains+"\n}\n"); err != nil && ctx.Err() == nil {
+			t.Log.Warn("cannot load rules, will try again", "table", table, "reason", err)
+		}
 	}
 }
 

@@ -266,6 +266,19 @@ func TestConsoleDoesNotStandStill(t *testing.T) {
 	}
 }
 
+// TestPodsDoNotReachTheLoopback, where some components ask for no certificate: not by a link as a pod with a hostPort has it either.
+func TestPodsDoNotReachTheLoopback(t *testing.T) {
+	const script = `ip netns add prying && trap 'ip link delete prying; ip netns delete prying' EXIT &&
+		ip link add prying type veth peer eth0 netns prying && ip address add 192.0.2.1/30 dev prying && ip link set prying up &&
+		echo 1 > /proc/sys/net/ipv4/conf/prying/route_localnet &&
+		nsenter --net=/run/netns/prying sh -ec 'echo 1 > /proc/sys/net/ipv4/conf/eth0/route_localnet
+			ip address add 192.0.2.2/30 dev eth0; ip link set eth0 up; ip route add default via 192.0.2.1
+			curl -sk -m 10 https://198.18.0.11:6444/livez; curl -s -m 1 http://127.0.0.1:10248/healthz || echo " $?"'`
+	if got := threeServers(t).on(t, "cp1", "sh", "-c", script); strings.TrimSpace(got) != "ok 28" { // curl's time is over
+		t.Errorf("the API server and then kubelet say %q", got)
+	}
+}
+
 // TestEverybodyListensWhereTheyShould knows every listening socket of a
 // server: nothing but the ports of docs/architecture.md, and no wildcard
 // except kube-proxy's and kubelet's own node ports.

@@ -158,8 +158,8 @@ func TestPodNetworkHeals(t *testing.T) {
 					}
 				}
 				// Nothing is left to be mended, also where packets find another way.
-				links := l.on(t, "cp2", "sh", "-c", "ip route show dev flannel.1 | grep -c via; ip neighbour show dev flannel.1 nud permanent | wc -l; nft list tables | grep -c 'flannel-ipv4\\|kube-proxy\\|kuorum-dns'; ls /etc/cni/net.d; ip -o address show dev lo | grep -c 169.254.20.10; cat /proc/sys/net/ipv4/ip_forward")
-				if got, want := strings.Fields(links), []string{"2", "2", "4", "00-kuorum.conflist", "1", "1"}; !slices.Equal(got, want) {
+				links := l.on(t, "cp2", "sh", "-c", "ip route show dev flannel.1 | grep -c via; ip neighbour show dev flannel.1 nud permanent | wc -l; nft list tables | grep -c 'flannel-ipv4\\|kube-proxy\\|kuorum-dns\\|kuorum-loopback'; ls /etc/cni/net.d; ip -o address show dev lo | grep -c 169.254.20.10; cat /proc/sys/net/ipv4/ip_forward")
+				if got, want := strings.Fields(links), []string{"2", "2", "5", "00-kuorum.conflist", "1", "1"}; !slices.Equal(got, want) {
 					return fmt.Errorf("routes, neighbours, tables, the CNI configuration, the DNS address and forwarding are %v, want %v", got, want)
 				}
 				return nil
