@@ -38,6 +38,7 @@ type caRotation struct {
 	settle  time.Duration // for which it looks before it is refused because not all is well
 	dryRun  bool
 	report  *progress
+	resumed bool // the new authorities were there before this run
 }
 
 func (a *app) certsRotate() *cobra.Command {
@@ -114,12 +115,22 @@ func (c *caRotation) run(ctx context.Context) error {
 		c.app.talk("to go on: %s\n", again)
 		return err
 	}
-	if phase := keyring.Phase(c.until); phase != keyring.PhaseForget {
+	c.tellRest(again)
+	return nil
+}
+
+// tellRest says what a run that has come to its end leaves to do.
+func (c *caRotation) tellRest(again string) {
+	if keyring.Phase(c.until) != keyring.PhaseForget {
 		c.app.talk("the old authorities are still trusted; to go on: %s\n", again)
-	} else if c.tokens > 0 {
+		return
+	}
+	if c.tokens > 0 {
 		c.app.talk("service accounts' tokens of the old key count until %s; those in Secrets must be made anew\n", time.Now().Add(c.tokens).Format(time.DateTime))
 	}
-	return nil
+	if c.resumed {
+		c.app.talk("the new authorities were made before this run: a server that was lost or broken into since has their keys. In that case, once more: %s\n", again)
+	}
 }
 
 // connect finds the cluster. It is looked at with new eyes each time: its nodes
@@ -170,6 +181,7 @@ func (c *caRotation) steps(ctx context.Context) ([]step.Step, error) {
 	steps := []step.Step{{Name: "check that all nodes are well, and that etcd can spare one", Do: c.check}}
 	steps = append(steps, c.syncStep("bring this host's copies up to date")...)
 	next, waiting := r.Next(order)
+	c.resumed = r.New != nil
 	switch {
 	case r.New == nil:
 		maker := t.spec.Servers()[0]

@@ -211,6 +211,27 @@ func TestRotateWithAgents(t *testing.T) {
 	}
 }
 
+// TestResumedRotationSaysSo: it does not lock out who has the disk of a server that was lost on the way.
+func TestResumedRotationSaysSo(t *testing.T) {
+	t.Parallel()
+	for _, begun := range []bool{false, true} {
+		r := newRotating(t)
+		a, _, talk := testApp(t, nil)
+		r.app = a
+		if begun {
+			if err := keyring.Begin(r.dir("cp1"), time.Now()); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if _, err := r.steps(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		if r.tellRest("it"); strings.Contains(talk(), "has their keys") != begun {
+			t.Errorf("begun before: %v, and it says %q", begun, talk())
+		}
+	}
+}
+
 // TestRotationWaits: the next node is not touched before all is well, and who
 // does not do what it said it would is named.
 func TestRotationWaits(t *testing.T) {
