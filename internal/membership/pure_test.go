@@ -1,6 +1,7 @@
 package membership
 
 import (
+	"strings"
 	"testing"
 	"time"
 
@@ -61,22 +62,29 @@ func TestReplaceable(t *testing.T) {
 	member := func(n string, learner bool) cluster.EtcdMember {
 		return cluster.EtcdMember{ID: n, PeerURLs: []string{peerURL(node(n))}, Learner: learner}
 	}
+	three := []cluster.EtcdMember{member("1", false), member("2", false), member("3", false)}
 	for name, tc := range map[string]struct {
-		third cluster.EtcdMember
-		alarm string
-		want  string
+		members []cluster.EtcdMember
+		alarm   string
+		of      string // members
+		want    string
 	}{
-		"all vote":             {member("3", false), "", ""},
-		"it is the new one":    {member("2", true), "", ""},
-		"another one is new":   {member("3", true), "", "3 is new itself"},
-		"one is damaged":       {member("3", false), alarmCorrupt, ""},
-		"the database is full": {member("3", false), alarmNoSpace, "database is full"},
+		"all vote":              {three, "", "", ""},
+		"it is the new one":     {[]cluster.EtcdMember{three[0], member("2", true)}, "", "", ""},
+		"another one is new":    {[]cluster.EtcdMember{three[0], member("3", true)}, "", "", "3 is new itself"},
+		"it is damaged":         {three, alarmCorrupt, "2", ""},
+		"and another one":       {three, alarmCorrupt, "2 3", ""},
+		"one that has gone was": {three, alarmCorrupt, "4", ""},
+		"only another one is":   {three, alarmCorrupt, "3", "it is 3 that is damaged"},
+		"nobody knows which is": {three, alarmCorrupt, "0", "which is wrong is not known"},
+		"nor which of two":      {three[:2], alarmCorrupt, "0", ""},
+		"the database is full":  {three, alarmNoSpace, "2", "database is full"},
 	} {
 		var alarms []cluster.EtcdAlarm
-		if tc.alarm != "" {
-			alarms = append(alarms, cluster.EtcdAlarm{Member: "2", Kind: tc.alarm})
+		for id := range strings.FieldsSeq(tc.of) {
+			alarms = append(alarms, cluster.EtcdAlarm{Member: id, Kind: tc.alarm})
 		}
-		err := replaceable(node("2"), []cluster.EtcdMember{member("1", false), tc.third}, alarms)
+		err := replaceable(node("2"), tc.members, alarms)
 		if tc.want != "" {
 			wants(t, err, cluster.ExitRefused, tc.want)
 		} else if err != nil {

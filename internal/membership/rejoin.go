@@ -24,6 +24,7 @@ import (
 const (
 	alarmCorrupt = "CORRUPT"
 	alarmNoSpace = "NOSPACE"
+	someMember   = "0" // whom CORRUPT names when no majority has the same data
 )
 
 // Rejoin gives a node of the cluster a new member in place of its own, whose
@@ -72,24 +73,40 @@ func (s *Service) mayReplace(ctx context.Context, node cluster.Node) error {
 	return replaceable(node, members, alarms)
 }
 
-// replaceable refuses what would end with one member less: etcd takes one learner at a time, and a full database
-// no join.
+// replaceable refuses what would end with one member less, or spread damage: etcd takes one learner at a time, and
+// no join while an alarm stays.
 func replaceable(node cluster.Node, members []cluster.EtcdMember, alarms []cluster.EtcdAlarm) error {
 	for _, m := range members {
 		if m.Learner && !belongs(m, node) {
-			return &cluster.Problem{
-				What: "the member of " + node.Name + " is not replaced now", Why: cmp.Or(m.Name, m.ID) + " is new itself, and has no vote yet",
-				Do: "kuorum etcd status, and again when it votes", Exit: cluster.ExitRefused,
-			}
+			return notReplaced(node, cmp.Or(m.Name, m.ID)+" is new itself, and has no vote yet", "kuorum etcd status, and again when it votes")
 		}
 	}
 	if slices.ContainsFunc(alarms, func(a cluster.EtcdAlarm) bool { return a.Kind == alarmNoSpace }) {
-		return &cluster.Problem{
-			What: "the member of " + node.Name + " is not replaced now", Why: "etcd's database is full: the old one could be removed, and no new one added",
-			Do: "kuorum etcd status says how to make room; then again", Exit: cluster.ExitRefused,
-		}
+		return notReplaced(node, "etcd's database is full: the old one could be removed, and no new one added", "kuorum etcd status says how to make room; then again")
+	}
+	return mendsDamage(node, members, alarms)
+}
+
+// mendsDamage is nil if no member is damaged, or that of the node is. Where etcd does not know which one is, a new member might take
+// the wrong data and make them a majority's, unless there is just one other: who gives the order has chosen that.
+func mendsDamage(node cluster.Node, members []cluster.EtcdMember, alarms []cluster.EtcdAlarm) error {
+	damaged := func(m cluster.EtcdMember) bool {
+		return slices.ContainsFunc(alarms, func(a cluster.EtcdAlarm) bool { return a.Kind == alarmCorrupt && a.Member == m.ID })
+	}
+	others := slices.DeleteFunc(slices.Clone(members), func(m cluster.EtcdMember) bool { return belongs(m, node) })
+	if damaged(cluster.EtcdMember{ID: someMember}) && len(others) > 1 {
+		return notReplaced(node, "etcd's members have different data, and which is wrong is not known", "docs/findings.md, etcd-corrupt, has the steps")
+	}
+	own := slices.ContainsFunc(members, func(m cluster.EtcdMember) bool { return belongs(m, node) && damaged(m) })
+	if at := slices.IndexFunc(others, damaged); at >= 0 && !own {
+		name := cmp.Or(others[at].Name, others[at].ID)
+		return notReplaced(node, "it is "+name+" that is damaged: until that is mended no new member is added", "kuorum etcd rebuild "+name)
 	}
 	return nil
+}
+
+func notReplaced(node cluster.Node, why, do string) error {
+	return &cluster.Problem{What: "the member of " + node.Name + " is not replaced now", Why: why, Do: do, Exit: cluster.ExitRefused}
 }
 
 // disarmRemoved takes back alarms of damage of members that are on the list no
