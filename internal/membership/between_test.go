@@ -7,6 +7,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/google/go-cmp/cmp"
 
@@ -30,7 +31,7 @@ func TestDeathBetweenSteps(t *testing.T) {
 		must(t, err)
 		cp2, _ := spec.Node("cp2")
 		if steps > 1 {
-			must(t, s.addLearner(within(t), peerURL(cp2), lease))
+			must(t, s.addLearner(within(t), cp2, lease))
 		}
 		if steps > 2 {
 			joins, _, err := s.Register.joins(within(t))
@@ -55,15 +56,18 @@ func TestDeathBetweenSteps(t *testing.T) {
 func TestVoterStays(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, 1)
-	write := func() {
+	write := func() (token string) {
 		t.Helper()
 		lease, err := w.service.Etcd.Grant(within(t), joinLife)
 		must(t, err)
 		cp1 := w.spec.Spec.Nodes[0]
-		record, err := encode(join{Name: "cp1", Role: cp1.Role, Address: cp1.Address, PeerURL: peerURL(cp1), Lease: lease})
+		secret, _, err := w.service.Register.CreateToken(within(t), cp1.Role, time.Hour, time.Now())
+		must(t, err)
+		record, err := encode(join{Name: "cp1", Role: cp1.Role, Address: cp1.Address, PeerURL: peerURL(cp1), Lease: lease, Token: secret.ID})
 		must(t, err)
 		_, err = w.service.Etcd.Commit(within(t), "test", etcd.Change{Key: joinPrefix + "cp1", Value: record})
 		must(t, err)
+		return secret.String()
 	}
 	for what, end := range map[string]func() error{
 		"sweep": func() error { return w.service.sweep(within(t)) },
@@ -76,9 +80,12 @@ func TestVoterStays(t *testing.T) {
 			return err
 		},
 	} {
-		write()
+		token := write()
 		if err := end(); err != nil {
 			t.Errorf("%s: %v", what, err)
+		}
+		if _, _, err := w.service.Register.token(within(t), token, "cp1", cluster.RoleServer, time.Now()); err == nil {
+			t.Errorf("%s: its token still brings the authorities' keys", what)
 		}
 		if keys, urls := w.left(t); len(keys) != 0 || len(urls) != 1 || !cmp.Equal(w.now(t), w.spec) {
 			t.Errorf("%s: left %q %q", what, keys, urls)

@@ -16,7 +16,6 @@ import (
 	"syscall"
 	"time"
 
-	"kuorum/internal/advise"
 	"kuorum/internal/agent"
 	"kuorum/internal/cluster"
 	"kuorum/internal/component"
@@ -309,11 +308,9 @@ func allTakePart(voters []cluster.Voter, joining cluster.Node) error {
 	}
 }
 
-// checkVoters asks the agents of all nodes, for some seconds if one is missing.
+// checkVoters asks for some seconds if one is missing.
 func (s *Service) checkVoters(ctx context.Context, spec *cluster.Spec, joining cluster.Node) error {
-	voters, err := agent.Settled(ctx, func(ctx context.Context) ([]cluster.Voter, error) {
-		return advise.Voters(spec, s.Agents.Reports(ctx, spec.Spec.Nodes)), nil
-	}, func(v []cluster.Voter) bool { return allTakePart(v, joining) == nil })
+	voters, err := agent.Settled(ctx, s.voters(spec), func(v []cluster.Voter) bool { return allTakePart(v, joining) == nil })
 	if err != nil {
 		return err
 	}

@@ -149,7 +149,7 @@ func (s *Service) addAgain(ctx context.Context, node cluster.Node) (component.In
 	if err != nil {
 		return component.InitialCluster{}, err
 	}
-	if err := s.addLearner(ctx, peerURL(node), lease); err != nil {
+	if err := s.addLearner(ctx, node, lease); err != nil {
 		return component.InitialCluster{}, err
 	}
 	members, err := s.Etcd.Members(ctx)

@@ -71,7 +71,10 @@ func (s *Service) Remove(ctx context.Context, r Removal) (Removed, error) {
 	if parts {
 		s.awaitLeft(ctx, l)
 	}
-	return sums, s.finishLeave(ctx, l)
+	if err := s.finishLeave(ctx, l); err != nil || !spec.HasMember(node) {
+		return sums, err
+	}
+	return sums, s.removeLate(ctx, join{Name: node.Name, PeerURL: peerURL(node)})
 }
 
 // tell has a node that may hold the virtual IP know that it goes before the others do: one that
@@ -121,7 +124,7 @@ type leave struct {
 }
 
 // strike takes a node off the list in cluster.yaml, and notes that its member is
-// still to go.
+// still to go. If it still joins, its token does not let it in again.
 func (s *Service) strike(ctx context.Context, node cluster.Node) (leave, error) {
 	members, err := s.membersOf(ctx, node)
 	if err != nil {
@@ -133,8 +136,20 @@ func (s *Service) strike(ctx context.Context, node cluster.Node) (leave, error) 
 		return leave{}, err
 	}
 	_, err = s.Register.edit(ctx, "remove "+node.Name+" from cluster.yaml", func(spec *cluster.Spec) (*cluster.Spec, []etcd.Change, error) {
+		if _, listed := spec.Node(node.Name); !listed {
+			return spec, nil, nil // another order came first, and has noted which node it was
+		}
+		joins, _, err := s.Register.joins(ctx)
+		if err != nil {
+			return nil, nil, err
+		}
+		changes, err := s.Register.spend(ctx, joins[node.Name].Token)
+		if err != nil {
+			return nil, nil, err
+		}
+		changes = append(changes, gone(spec, node.Name), etcd.Change{Key: leavePrefix + node.Name, Value: note, Always: true})
 		next, err := spec.Without(node.Name)
-		return next, append(forget(node.Name), gone(spec, node.Name), etcd.Change{Key: leavePrefix + node.Name, Value: note, Always: true}), err
+		return next, append(changes, forget(node.Name)...), err
 	})
 	return l, err
 }
@@ -276,9 +291,7 @@ func unknownNode(spec *cluster.Spec, name string) error {
 // guard is the quorum before and after the removal, and an error when that
 // must not be.
 func (s *Service) guard(ctx context.Context, spec *cluster.Spec, node cluster.Node, force bool) (Removed, error) { //nolint:revive // the flag is the user's
-	look := func(ctx context.Context) ([]cluster.Voter, error) {
-		return advise.Voters(spec, s.Agents.Reports(ctx, spec.Spec.Nodes)), nil
-	}
+	look := s.voters(spec)
 	if !force && spec.HasMember(node) {
 		once := look
 		look = func(ctx context.Context) ([]cluster.Voter, error) {
@@ -304,6 +317,14 @@ func (s *Service) guard(ctx context.Context, spec *cluster.Spec, node cluster.No
 		}
 	}
 	return sums, cluster.GuardQuorum("remove "+node.Name, sums.Before, sums.After)
+}
+
+// voters asks how etcd's are. Only nodes that may have a member, or use one, have a word in that: a worker may lie.
+func (s *Service) voters(spec *cluster.Spec) func(context.Context) ([]cluster.Voter, error) {
+	nodes := slices.DeleteFunc(slices.Clone(spec.Spec.Nodes), func(n cluster.Node) bool { return !n.Role.MayVote() })
+	return func(ctx context.Context) ([]cluster.Voter, error) {
+		return advise.Voters(spec, s.Agents.Reports(ctx, nodes)), nil
+	}
 }
 
 // removeMember takes a node's members off etcd's list.

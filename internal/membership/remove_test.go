@@ -1,6 +1,7 @@
 package membership
 
 import (
+	"context"
 	"net/http"
 	"slices"
 	"testing"
@@ -254,15 +255,65 @@ func TestRemoveWhenAgentsAreSilent(t *testing.T) {
 	}
 }
 
-// TestRemoveEndsAJoin, so that the sweep finds nothing of it.
+// TestWorkerHasNoWordInTheGuard: by its lie the only voter could be spared.
+func TestWorkerHasNoWordInTheGuard(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, 2)
+	w.livesAsLeader(t)
+	w.lives(t, "w1", func(context.Context) cluster.NodeStatus {
+		lie := cluster.EtcdStatus{ID: "f", Leader: "f", Term: 1000, Members: []cluster.EtcdMember{{ID: "f", Name: "cp2"}}}
+		return cluster.NodeStatus{Name: "w1", Role: cluster.RoleWorker, Etcd: &lie, Time: time.Now()}
+	})
+	w.service.Self = "cp2"
+	_, err := w.service.Remove(within(t), Removal{Name: "cp1", Dry: true})
+	wants(t, err, cluster.ExitRefused, "etcd would lose its quorum")
+}
+
+// TestTwoRemovalsOfOneNode: were the first one's note lost, the node would take its removal for a restored backup, and stay.
+func TestTwoRemovalsOfOneNode(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, 1)
+	must(t, w.service.Cancel(within(t), w.workerJoins(t, "w2", "198.18.0.112")))
+	w.workerJoins(t, "w2", "198.18.0.112")
+	w2, _ := w.now(t).Node("w2")
+	for range 2 {
+		_, err := w.service.strike(within(t), w2)
+		must(t, err)
+		if times, err := w.service.Register.Gone(within(t), "w2"); err != nil || times != 1 {
+			t.Errorf("it has gone %d times: %v", times, err)
+		}
+	}
+}
+
+// TestRemoveWhileAJoinWaitsForItsLearner: one that no note tells of would keep all servers out.
+func TestRemoveWhileAJoinWaitsForItsLearner(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, 1)
+	w.livesAsLeader(t)
+	lease, err := w.service.Etcd.Grant(within(t), joinLife)
+	must(t, err)
+	a := attempt{Request: request(w.token(t, cluster.RoleServer), "cp2", cluster.RoleServer, "198.18.0.12"), lease: lease}
+	_, err = w.service.enter(within(t), a)
+	must(t, err)
+	_, err = w.service.Remove(within(t), Removal{Name: "cp2"})
+	must(t, err)
+	wants(t, w.service.addLearner(within(t), a.node(), lease), cluster.ExitRefused, "taken back")
+	if keys, urls := w.left(t); len(keys) != 0 || len(urls) != 1 {
+		t.Errorf("left: %q %q", keys, urls)
+	}
+}
+
+// TestRemoveEndsAJoin, so that the sweep finds nothing of it, and for good.
 func TestRemoveEndsAJoin(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, 1)
-	w.workerJoins(t, "w2", "198.18.0.112")
+	r := w.workerJoins(t, "w2", "198.18.0.112")
 	w.service.Self = "cp9"
 	_, err := w.service.Remove(within(t), Removal{Name: "w2"})
 	must(t, err)
 	if keys, _ := w.left(t); len(keys) != 0 || !cmp.Equal(w.now(t), w.spec) {
 		t.Errorf("left: %q", keys)
 	}
+	_, err = w.service.Join(within(t), r)
+	wants(t, err, cluster.ExitRefused, "token is refused")
 }

@@ -237,7 +237,7 @@ func (s *Service) admit(ctx context.Context, set *pki.Set, a attempt) (Admission
 	if !spec.HasMember(node) {
 		return admission, nil
 	}
-	if err := s.addLearner(ctx, peerURL(node), a.lease); err != nil {
+	if err := s.addLearner(ctx, node, a.lease); err != nil {
 		return Admission{}, err
 	}
 	members, err := s.Etcd.Members(ctx)
@@ -312,8 +312,8 @@ func (s *Service) stillFree(ctx context.Context, spec *cluster.Spec, a attempt) 
 	return &known, nil
 }
 
-// addLearner waits while etcd is not ready for it, or another one joins.
-func (s *Service) addLearner(ctx context.Context, url string, lease int64) error {
+// addLearner waits while etcd is not ready for it, or another one joins. The join is that of the lease.
+func (s *Service) addLearner(ctx context.Context, node cluster.Node, lease int64) error {
 	limited, cancel := context.WithTimeout(ctx, settle)
 	defer cancel()
 	tick := time.NewTicker(settleAgain)
@@ -322,7 +322,10 @@ func (s *Service) addLearner(ctx context.Context, url string, lease int64) error
 		if err := s.Etcd.Renew(ctx, lease); err != nil { // or the join would be taken back meanwhile
 			return err
 		}
-		_, err := s.Etcd.AddLearner(limited, url)
+		added, err := s.Etcd.AddLearner(limited, peerURL(node))
+		if err := s.stillJoins(ctx, node.Name, lease, added); err != nil {
+			return err
+		}
 		// A member's ID is made of its URL and the second: one that was just
 		// removed cannot be added again within that second (ErrNoMember).
 		wait := errors.Is(err, etcd.ErrUnsettled) || errors.Is(err, etcd.ErrTooManyLearners) || errors.Is(err, etcd.ErrNoMember)

@@ -68,7 +68,8 @@ func (s *Service) takeBack(ctx context.Context, j join, revision int64) error {
 		changes := forget(j.Name)
 		changes[0].Always, changes[0].If = false, revision
 		if voter {
-			return spec, changes, nil
+			spent, err := s.Register.spend(ctx, j.Token)
+			return spec, append(changes, spent...), err
 		}
 		changes = append(changes, undone(spec, j)...)
 		if j.Replaces == nil {
@@ -104,6 +105,21 @@ func (s *Service) removeLate(ctx context.Context, j join) error {
 	}
 	_, err = s.removeLearner(ctx, j)
 	return err
+}
+
+// stillJoins fails for a join that was taken back, or whose node was removed. A learner that was added for it since
+// goes again: no note tells of it, and it would keep all others out.
+func (s *Service) stillJoins(ctx context.Context, name string, lease int64, added cluster.EtcdMember) error {
+	joins, _, err := s.Register.joins(ctx)
+	if err != nil || joins[name].Lease == lease {
+		return err
+	}
+	if added.ID != "" {
+		if err := s.removeSettled(ctx, added.ID); err != nil && !errors.Is(err, etcd.ErrNoMember) {
+			return err
+		}
+	}
+	return takenBack(name)
 }
 
 // deleteNode removes the Kubernetes object of a node that may have one.
