@@ -84,7 +84,7 @@ func established(nodes []cluster.Node, joins map[string]join, joining string) []
 // anything.
 func (s *Service) check(ctx context.Context, r Request) (spec *cluster.Spec, replaces bool, err error) {
 	now := time.Now()
-	if _, _, err := s.Register.token(ctx, r.Token, r.Name, r.Role, now); err != nil {
+	if err := s.Register.Invited(ctx, r); err != nil {
 		return nil, false, err
 	}
 	if off := now.Sub(r.Time); off.Abs() > clockLimit {

@@ -150,6 +150,12 @@ func (r *Register) token(ctx context.Context, text, name string, role cluster.Ro
 	return known, record, known.admits(shown, name, role, now)
 }
 
+// Invited is nil if the token of a request lets its machine in. It changes nothing.
+func (r *Register) Invited(ctx context.Context, in Request) error {
+	_, _, err := r.token(ctx, in.Token, in.Name, in.Role, time.Now())
+	return err
+}
+
 // spend is the change by which a token admits nobody any more; nothing for one
 // that is not there.
 func (r *Register) spend(ctx context.Context, id string) ([]etcd.Change, error) {

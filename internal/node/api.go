@@ -73,12 +73,17 @@ func (a *Agent) serveAPI(ctx context.Context) error {
 	return nil
 }
 
-// counted keeps count of the requests that change something: an agent does not
-// end of its own accord before they have. Those of strangers count once their
-// token was read, see joinAPI.
+// newHTTPServer limits how long a caller may take to ask, whether a handler reads all of that or not. Answers take what they need.
+func newHTTPServer(h http.Handler) *http.Server {
+	return &http.Server{Handler: h, ReadHeaderTimeout: 5 * time.Second, ReadTimeout: requestPatience, IdleTimeout: time.Minute}
+}
+
+// counted keeps count of the requests that change something: an agent does not end of its own accord before they have. A worker's
+// do not count, or who has broken into one could keep new authorities away for ever; they are of that worker alone, and are
+// asked again. Those of strangers count once their token was accepted, see joinAPI.
 func (a *Agent) counted(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if r.Method == http.MethodPost {
+		if r.Method == http.MethodPost && pki.PeerIsTrusted(r.TLS) {
 			a.changes.Add(1)
 			defer a.changes.Add(-1)
 		}

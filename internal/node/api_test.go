@@ -2,10 +2,11 @@ package node
 
 import (
 	"crypto/tls"
+	"crypto/x509"
+	"crypto/x509/pkix"
 	"io"
 	"net/http"
 	"net/http/httptest"
-	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -118,17 +119,28 @@ func TestStrangersSeeNoRoute(t *testing.T) {
 	}
 }
 
-// TestQuestionsAreNoChange: who asks again and again what a removal would do waits for
-// the turn of the very node that is asked.
-func TestQuestionsAreNoChange(t *testing.T) {
+// TestWhatKeepsAnAgentFromItsTurn: no question, since who asks again and again what a removal would do waits for the turn of
+// the very node that is asked; and nothing of a worker's, whose intruder would so keep the authorities that he has.
+func TestWhatKeepsAnAgentFromItsTurn(t *testing.T) {
 	t.Parallel()
-	a := &Agent{}
-	var during []int32
-	h := a.counted(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { during = append(during, a.serves()) }))
-	for _, method := range []string{http.MethodGet, http.MethodPost} {
-		h.ServeHTTP(httptest.NewRecorder(), httptest.NewRequestWithContext(t.Context(), method, membership.RemovePath, nil))
-	}
-	if want := []int32{0, 1}; !slices.Equal(during, want) || a.serves() != 0 {
-		t.Errorf("serves %v changes, and %d afterwards, want %v", during, a.serves(), want)
+	for _, test := range []struct {
+		method string
+		groups []string
+		want   int32
+	}{
+		{http.MethodGet, []string{pki.GroupAdmins}, 0},
+		{http.MethodPost, []string{pki.GroupAdmins}, 1},
+		{http.MethodPost, []string{pki.GroupAgents, pki.GroupServers}, 1},
+		{http.MethodPost, []string{pki.GroupAgents, pki.GroupEtcd}, 1},
+		{http.MethodPost, []string{pki.GroupAgents, pki.GroupBalancers}, 0},
+		{http.MethodPost, []string{pki.GroupAgents}, 0},
+	} {
+		a, during := &Agent{}, int32(-1)
+		r := httptest.NewRequestWithContext(t.Context(), test.method, membership.RemovePath, nil)
+		r.TLS = &tls.ConnectionState{VerifiedChains: [][]*x509.Certificate{{{Subject: pkix.Name{Organization: test.groups}}}}}
+		a.counted(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { during = a.serves() })).ServeHTTP(httptest.NewRecorder(), r)
+		if during != test.want || a.serves() != 0 {
+			t.Errorf("%+v: serves %d changes, and %d afterwards", test, during, a.serves())
+		}
 	}
 }

@@ -33,6 +33,9 @@ func (s *server) joinAPI(mux *http.ServeMux) {
 		return s.members.Check(r.Context(), in)
 	}))
 	handle(membership.JoinPath, serve(func(r *http.Request, in membership.Request) (membership.Admission, error) {
+		if err := s.members.Register.Invited(r.Context(), in); err != nil {
+			return membership.Admission{}, err
+		}
 		s.joins.Add(1)
 		defer s.joins.Add(-1)
 		return s.members.Join(r.Context(), in)

@@ -127,6 +127,12 @@ func PeerIsServer(state *tls.ConnectionState) bool {
 	return ok && group == GroupAgents && slices.Contains(state.VerifiedChains[0][0].Subject.Organization, GroupServers)
 }
 
+// PeerIsTrusted tells whether the caller is an administrator, or the agent of a node that may read and write etcd.
+func PeerIsTrusted(state *tls.ConnectionState) bool {
+	_, group, ok := Peer(state)
+	return ok && (group == GroupAdmins || PeerIsServer(state) || slices.Contains(state.VerifiedChains[0][0].Subject.Organization, GroupEtcd))
+}
+
 // PeerIs tells whether the caller is the agent of that node. Another machine may have had its name before: with another
 // role its certificate is worth nothing here.
 func PeerIs(state *tls.ConnectionState, node cluster.Node) bool {
