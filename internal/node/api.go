@@ -43,7 +43,8 @@ func (a *Agent) serveAPI(ctx context.Context) error {
 		mux.Handle("GET "+clientsPath, membersOnly(a.tellClients(ctx, balancerControl)))
 		mux.Handle("POST "+membership.WithdrawPath, membersOnly(a.withdraw(ctx, awayFor)))
 	}
-	server := &http.Server{Handler: mux, TLSConfig: tlsConfig, ReadHeaderTimeout: 5 * time.Second, IdleTimeout: time.Minute}
+	server := newHTTPServer(mux)
+	server.TLSConfig = tlsConfig
 	var addresses []string
 	for _, address := range append([]string{"127.0.0.1"}, a.place.addresses...) {
 		addresses = append(addresses, net.JoinHostPort(address, strconv.Itoa(agent.Port)))
@@ -193,8 +194,7 @@ func answer(w http.ResponseWriter, value any) {
 }
 
 // membersOnly refuses callers without a certificate; those with a wrong one
-// have not come through TLS. Their connection is closed, so that nobody waits
-// for the rest of what a stranger sends.
+// have not come through TLS. Their connection is closed.
 func membersOnly(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if _, _, ok := pki.Peer(r.TLS); !ok {

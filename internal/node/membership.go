@@ -178,17 +178,8 @@ func serve[In, Out any](do func(*http.Request, In) (Out, error)) http.HandlerFun
 	}
 }
 
-// readJSON reads what the caller sends. Its time is limited here, since a
-// server's ReadTimeout would also end requests that take long to answer.
 func readJSON(w http.ResponseWriter, r *http.Request, into any) error {
-	conn := http.NewResponseController(w)
-	if err := conn.SetReadDeadline(time.Now().Add(requestPatience)); err != nil {
-		return err
-	}
-	if err := json.NewDecoder(http.MaxBytesReader(w, r.Body, maxRequest)).Decode(into); err != nil {
-		return err
-	}
-	return conn.SetReadDeadline(time.Time{})
+	return json.NewDecoder(http.MaxBytesReader(w, r.Body, maxRequest)).Decode(into)
 }
 
 func refuse(w http.ResponseWriter, err error) {

@@ -1,7 +1,6 @@
 package node
 
 import (
-	"bufio"
 	"bytes"
 	"context"
 	"crypto/tls"
@@ -380,40 +379,51 @@ func TestLeaveAnswersFirst(t *testing.T) {
 	<-a.removed
 }
 
-// TestSlowStrangers: who sends a request without end is cut off, and one that
+// TestSlowStrangers: who sends a request without end is cut off, whether that is read or not, and one that
 // takes long to answer is not.
 func TestSlowStrangers(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		ours, theirs := net.Pipe()
-		read := make(chan error, 1)
-		server := &http.Server{Handler: serve(func(r *http.Request, _ membership.Request) (nothing, error) {
-			<-time.After(10 * requestPatience)
-			read <- r.Context().Err()
-			return nothing{}, nil
-		})}
-		listener := &oneConn{conn: ours, closed: make(chan struct{})}
-		go func() { _ = server.Serve(listener) }()
-		defer func() { _ = server.Close() }()
-		const head = "POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 2\r\n\r\n"
-		if _, err := io.WriteString(theirs, head+"{}"); err != nil {
-			t.Fatal(err)
-		}
-		in := bufio.NewReader(theirs)
-		resp, err := http.ReadResponse(in, nil)
-		if err != nil || resp.StatusCode != http.StatusOK || <-read != nil {
-			t.Fatalf("a long answer: %+v, %v", resp, err)
-		}
-		_, _ = io.Copy(io.Discard, resp.Body)
-		begin := time.Now()
-		if _, err := io.WriteString(theirs, head+"{"); err != nil {
-			t.Fatal(err)
-		}
-		resp, err = http.ReadResponse(in, nil)
-		if err != nil || resp.StatusCode != http.StatusBadRequest || time.Since(begin) != requestPatience {
-			t.Errorf("after %v: %+v, %v", time.Since(begin), resp, err)
-		}
-		_ = theirs.Close()
+	slow := serve(func(r *http.Request, _ membership.Request) (nothing, error) {
+		<-time.After(10 * requestPatience)
+		return nothing{}, r.Context().Err()
 	})
+	const post = "POST / HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Length: "
+	for name, test := range map[string]struct {
+		handler http.Handler
+		request string
+		code    int
+		after   time.Duration
+	}{
+		"a long answer":        {slow, post + "2\r\n\r\n{}", http.StatusOK, 10 * requestPatience},
+		"to a question":        {slow, "GET / HTTP/1.0\r\n\r\n", http.StatusOK, 10 * requestPatience},
+		"half a request":       {slow, post + "2\r\n\r\n{", http.StatusBadRequest, requestPatience},
+		"one that is not read": {membersOnly(slow), "POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 2\r\n\r\n", http.StatusUnauthorized, requestPatience},
+		"more than is read":    {serve(func(*http.Request, nothing) (nothing, error) { return nothing{}, nil }), "POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 9\r\n\r\n{}", http.StatusOK, requestPatience},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				said, after := askRaw(t, test.handler, test.request)
+				if !strings.Contains(said, fmt.Sprintf(" %d ", test.code)) || after != test.after {
+					t.Errorf("the connection ends after %v, with %q", after, said)
+				}
+			})
+		})
+	}
+}
+
+// askRaw sends text to an agent's server, and reads until that hangs up, for an hour at most.
+func askRaw(t *testing.T, h http.Handler, request string) (said string, after time.Duration) {
+	t.Helper()
+	ours, theirs := net.Pipe()
+	defer func() { _ = theirs.Close() }()
+	server, begin := newHTTPServer(h), time.Now()
+	go func() { _ = server.Serve(&oneConn{conn: ours, closed: make(chan struct{})}) }()
+	defer func() { _ = server.Close() }()
+	_, err := io.WriteString(theirs, request)
+	if err := errors.Join(err, theirs.SetReadDeadline(begin.Add(time.Hour))); err != nil {
+		t.Fatal(err)
+	}
+	data, _ := io.ReadAll(theirs) // the time tells why it has ended
+	return string(data), time.Since(begin)
 }
 
 // oneConn is a listener of one connection.
