@@ -190,7 +190,7 @@ func movedNodeRenews(t *testing.T, name string, paths []string) {
 	mux.HandleFunc("POST "+RenewPath, func(rw http.ResponseWriter, r *http.Request) {
 		var in Renewal
 		err := json.NewDecoder(r.Body).Decode(&in)
-		signed, other := w.service.Renew(r.Context(), in)
+		signed, other := w.service.Sign(w.now(t), in)
 		if err := errors.Join(err, other); err != nil {
 			http.Error(rw, err.Error(), http.StatusInternalServerError)
 			return

@@ -17,18 +17,8 @@ type Renewal struct {
 	Requests map[string][]byte `json:"requests"`
 }
 
-// Renew signs a node's requests, as the register has that node. That the caller
-// is that node is for the caller of Renew to know.
-func (s *Service) Renew(ctx context.Context, r Renewal) (Admission, error) {
-	spec, err := s.Register.Spec(ctx)
-	if err != nil {
-		return Admission{}, err
-	}
-	return s.Sign(spec, r)
-}
-
-// Sign is Renew for a caller that knows better than the register where nodes
-// are now. It asks nobody.
+// Sign signs a node's requests, as spec has that node. That it is this very node which asks
+// is for the caller of Sign to know. It asks nobody.
 func (s *Service) Sign(spec *cluster.Spec, r Renewal) (Admission, error) {
 	node, ok := spec.Node(r.Name)
 	if !ok {

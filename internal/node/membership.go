@@ -81,7 +81,7 @@ func (s *server) memberAPI(mux *http.ServeMux) {
 		return nothing{}, s.members.Left(r.Context(), in)
 	}))
 	mux.HandleFunc("POST "+membership.RejoinPath, serve(func(r *http.Request, in membership.RejoinRequest) (component.InitialCluster, error) {
-		if !s.isNode(r, in.Name) {
+		if !isNode(r, s.spec.Load(), in.Name) {
 			return component.InitialCluster{}, &cluster.Problem{What: "a node asks for its own member only", Exit: cluster.ExitRefused}
 		}
 		return s.members.Rejoin(r.Context(), in)
@@ -107,24 +107,18 @@ func (s *server) memberAPI(mux *http.ServeMux) {
 	}))
 }
 
-// isNode tells whether the caller is the node of that name, or was it before the node was removed.
-func (s *server) isNode(r *http.Request, name string) bool {
-	caller, _, _ := pki.Peer(r.TLS)
-	if name == "" || pki.AgentNode(caller) != name {
-		return false
-	}
-	n, listed := s.spec.Load().Node(name)
-	return !listed || pki.PeerIs(r.TLS, n)
+// isNode tells whether the caller is the node that spec has by that name.
+func isNode(r *http.Request, spec *cluster.Spec, name string) bool {
+	n, listed := spec.Node(name)
+	return listed && pki.PeerIs(r.TLS, n)
 }
 
 // speaksFor is nil when the caller may ask for something about that node: an
-// administrator, a server, or the node itself.
+// administrator, a server, or the node itself, also one that was removed. Only the register
+// can say that: the server's own cluster.yaml may not know yet who has the name now.
 func (s *server) speaksFor(r *http.Request, name string) error {
 	caller, group, _ := pki.Peer(r.TLS)
-	if group == pki.GroupAdmins {
-		return nil
-	}
-	if s.isNode(r, name) {
+	if group == pki.GroupAdmins || isNode(r, s.spec.Load(), name) {
 		return nil
 	}
 	spec, err := s.members.Register.Spec(r.Context())
@@ -132,7 +126,8 @@ func (s *server) speaksFor(r *http.Request, name string) error {
 		return err
 	}
 	n, ok := spec.Node(pki.AgentNode(caller))
-	if own := n.Name == name && pki.PeerIs(r.TLS, n); ok && (own || n.Role == cluster.RoleServer && pki.PeerIsServer(r.TLS)) {
+	removed := !ok && name != "" && pki.AgentNode(caller) == name
+	if removed || isNode(r, spec, name) || ok && n.Role == cluster.RoleServer && pki.PeerIsServer(r.TLS) {
 		return nil
 	}
 	return &cluster.Problem{

@@ -285,6 +285,35 @@ func TestWhoMayCallWhat(t *testing.T) {
 	}
 }
 
+// TestFormerWorkerIsNotItsSuccessor, also while a server has not heard of that one yet.
+func TestFormerWorkerIsNotItsSuccessor(t *testing.T) {
+	t.Parallel()
+	r := newRoutes(t)
+	w2, _ := r.spec.Node("w2")
+	former := r.pair(t, w2)
+	without, err := r.spec.Without("w2")
+	if err != nil {
+		t.Fatal(err)
+	}
+	r.agent.spec.Store(without)
+	err = r.agent.server.members.Register.Change(t.Context(), "test", func(*cluster.Spec) (*cluster.Spec, error) {
+		return without.With(cluster.Node{Name: "w2", Role: cluster.RoleServer})
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	for path, in := range map[string]any{
+		membership.RenewPath:   membership.Renewal{Name: "w2"},
+		membership.RemovePath:  membership.Removal{Name: "w2", Force: true},
+		membership.RejoinPath:  membership.RejoinRequest{Name: "w2"},
+		relocation.ArrivedPath: relocation.Arrival{Name: "w2"},
+	} {
+		if code, said := r.call(t, &former, http.MethodPost, path, in); code != http.StatusConflict {
+			t.Errorf("%s answers %d: %.200s", path, code, said)
+		}
+	}
+}
+
 // TestAWorkersTokenBringsNoKeys, whatever role the machine claims.
 func TestAWorkersTokenBringsNoKeys(t *testing.T) {
 	t.Parallel()

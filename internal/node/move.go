@@ -312,10 +312,10 @@ func (a *Agent) keepDetour(ctx context.Context, spec *cluster.Spec) error {
 // arrive ends the move of a node that says that it is at its new address. One
 // that the register does not know of yet is said again.
 func (s *server) arrive(r *http.Request, in relocation.Arrival) (nothing, error) {
-	if !s.isNode(r, in.Name) {
-		return nothing{}, &cluster.Problem{What: "a node speaks of its own address only", Exit: cluster.ExitRefused}
-	}
 	return nothing{}, s.members.Register.Change(r.Context(), "note that "+in.Name+" has arrived", func(spec *cluster.Spec) (*cluster.Spec, error) {
+		if !isNode(r, spec, in.Name) {
+			return nil, &cluster.Problem{What: "a node speaks of its own address only", Exit: cluster.ExitRefused}
+		}
 		return relocation.Arrived(spec, in), nil
 	})
 }

@@ -190,27 +190,33 @@ func (a *Agent) sign(have map[string][]byte) ([]pki.File, error) {
 	return set.Renew(spec, node, have, time.Now())
 }
 
-// renewOther signs for a node that is no server. One that moves gets what this
-// server was told of it, if need be without a quorum: there may be none before
-// the certificates of etcd's members name where they are.
+// renewOther signs for a node that is no server. Who asks is judged by the very cluster.yaml that says what
+// it gets: by an older one a former worker might pass for the etcd node that has its name now.
 func (a *Agent) renewOther(r *http.Request, in membership.Renewal) (membership.Admission, error) {
-	if !a.server.isNode(r, in.Name) {
-		return membership.Admission{}, &cluster.Problem{What: "a node renews its own certificates only", Exit: cluster.ExitRefused}
-	}
-	members, mine := a.server.members, a.spec.Load()
-	if n, _ := mine.Node(in.Name); len(n.Moved.From) == 0 {
-		return members.Renew(r.Context(), in)
-	}
-	limited, cancel := context.WithTimeout(r.Context(), askPatience/2) // who asks has more
-	defer cancel()
-	spec, err := members.Register.Spec(limited)
+	spec, err := a.whereIs(r.Context(), in.Name)
 	if err != nil {
-		return members.Sign(mine, in)
-	}
-	if spec, err = relocation.Record(mine, spec); err != nil {
 		return membership.Admission{}, err
 	}
-	return members.Sign(spec, in)
+	if !isNode(r, spec, in.Name) {
+		return membership.Admission{}, &cluster.Problem{What: "a node of the cluster renews its own certificates only", Exit: cluster.ExitRefused}
+	}
+	return a.server.members.Sign(spec, in)
+}
+
+// whereIs is the register's cluster.yaml. For a node that moves it has what this server was told of that, if need be
+// without a quorum: there may be none before the certificates of etcd's members name where they are.
+func (a *Agent) whereIs(ctx context.Context, name string) (*cluster.Spec, error) {
+	register, mine := a.server.members.Register, a.spec.Load()
+	if n, _ := mine.Node(name); len(n.Moved.From) == 0 {
+		return register.Spec(ctx)
+	}
+	limited, cancel := context.WithTimeout(ctx, askPatience/2) // who asks has more
+	defer cancel()
+	spec, err := register.Spec(limited)
+	if err != nil {
+		return mine, nil //nolint:nilerr // that is the case without a quorum
+	}
+	return relocation.Record(mine, spec)
 }
 
 const (
