@@ -18,6 +18,8 @@ type Servers struct {
 	But string
 	// Patience with each; 0 leaves it to the context.
 	Patience time.Duration
+	// Accept, unless it is nil, is called when an answer has been read. Its error counts as that server's failure.
+	Accept func() error
 }
 
 // Call asks until one answers. What one refuses the others would refuse as
@@ -60,5 +62,8 @@ func (s Servers) one(ctx context.Context, n cluster.Node, path string, in, out a
 		defer cancel()
 		ctx = limited
 	}
-	return s.Client.Call(ctx, n.Address, path, in, out)
+	if err := s.Client.Call(ctx, n.Address, path, in, out); err != nil || s.Accept == nil {
+		return err
+	}
+	return s.Accept()
 }

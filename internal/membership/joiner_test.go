@@ -252,6 +252,40 @@ func TestClockOfServerIsAhead(t *testing.T) {
 	}
 }
 
+// TestRenewalPassesServersOver: one whose clock is ahead, and a worker's certificate for the address that a server has now.
+func TestRenewalPassesServersOver(t *testing.T) {
+	t.Parallel()
+	v := newVillage(t)
+	w1, _ := v.spec.Node("w1")
+	signs := func(set *pki.Set, at time.Time) func(json.RawMessage) (any, error) {
+		return func(text json.RawMessage) (any, error) {
+			var in Renewal
+			err := json.Unmarshal(text, &in)
+			certificates, other := set.SignRequests(v.spec, w1, in.Requests, at)
+			return Admission{Spec: v.spec, Certificates: certificates, Trust: set.Trust()}, errors.Join(err, other)
+		}
+	}
+	intruders, err := pki.NewSet(time.Now())
+	must(t, err)
+	before := &village{spec: new(*v.spec), set: v.set}
+	before.spec.Spec.Nodes = slices.Clone(v.spec.Spec.Nodes)
+	before.spec.Spec.Nodes[1].Role = cluster.RoleWorker
+	v.serve(t, "cp1", RenewPath, signs(v.set, time.Now().Add(24*time.Hour)))
+	before.serve(t, "cp2", RenewPath, signs(intruders, time.Now()))
+	config, err := pki.ClientTLS(v.set.Agents.Pair().Cert, agentPair(t, v.set, v.spec, w1), "")
+	must(t, err)
+	_, err = AskRenewalNow(within(t), agent.NewClient(config, nil), v.spec, w1)
+	wants(t, err, cluster.ExitError, "clock is ahead")
+
+	v.serve(t, "cp3", RenewPath, signs(v.set, time.Now()))
+	files, err := AskRenewalNow(within(t), agent.NewClient(config, nil), v.spec, w1)
+	must(t, err)
+	at := slices.IndexFunc(files, func(f pki.File) bool { return f.Path == "pki/agent-ca.crt" })
+	if string(files[at].Data) != string(v.set.Agents.Pair().Cert) {
+		t.Error("the node has taken an intruder's authority for its own")
+	}
+}
+
 // TestFinish asks the servers but itself until its join is done, was taken
 // back, or time is up.
 func TestFinish(t *testing.T) {

@@ -55,16 +55,23 @@ func AskRenewalNow(ctx context.Context, agents *agent.Client, spec *cluster.Spec
 		return nil, err
 	}
 	var signed Admission
-	servers := agent.Servers{Client: agents, Nodes: spec.Servers(), Patience: checkPatience}
-	if err := servers.Call(ctx, RenewPath, Renewal{Name: node.Name, Requests: requests}, &signed); err != nil {
+	var early error
+	servers := agent.Servers{Client: agents.With(pki.ServersTLS), Nodes: spec.Servers(), Patience: checkPatience, Accept: func() error {
+		if early = countNow(node, signed.Certificates, time.Now()); early != nil {
+			signed = Admission{} // or the next answer is read on top of it
+		}
+		return early
+	}}
+	err = servers.Call(ctx, RenewPath, Renewal{Name: node.Name, Requests: requests}, &signed)
+	if early != nil {
+		return nil, early
+	}
+	if err != nil {
 		do := "kuorum status; a node whose certificates have ended: kuorum leave --force, then kuorum join"
 		if node.Role == cluster.RoleEtcd { // which moves its data away, and no node joins without a quorum
 			do += ". But if the other etcd nodes are no quorum without it, set the clocks of all machines back to a day on which the certificates counted, until they are renewed"
 		}
 		return nil, &cluster.Problem{What: "the certificates of " + node.Name + " are not renewed", Err: err, Do: do}
-	}
-	if err := countNow(node, signed.Certificates, time.Now()); err != nil {
-		return nil, err
 	}
 	return keys.Files(signed.Spec, node, signed.Certificates, signed.Trust)
 }

@@ -100,10 +100,7 @@ func verifyPinned(chain []*x509.Certificate, pin string, options x509.VerifyOpti
 	if _, err := leaf.Verify(options); err != nil {
 		return fmt.Errorf("the certificate of the server: %w", err)
 	}
-	if !slices.Contains(leaf.Subject.Organization, GroupAgents) {
-		return fmt.Errorf("%q is not an agent: its certificate needs the organization %s", leaf.Subject.CommonName, GroupAgents)
-	}
-	return nil
+	return verifyServer(leaf)
 }
 
 // What a join token is made of: lower-case base 32, so that each character is

@@ -78,7 +78,7 @@ func TestJoinTLS(t *testing.T) {
 	cp1 := nodeFiles(t, s, "cp1", testNow)
 	agent := filePair(cp1, "pki/agent")
 	issue := func(by *Authority, change func(*Request)) Pair {
-		req := Request{CommonName: "kuorum:agent:cp1", Organizations: []string{GroupAgents}, Names: []string{"cp1"}, Server: true}
+		req := Request{CommonName: "kuorum:agent:cp1", Organizations: []string{GroupAgents, GroupServers}, Names: []string{"cp1"}, Server: true}
 		change(&req)
 		pair, err := by.issueFor(testNow, req)
 		if err != nil {
@@ -112,6 +112,9 @@ func TestJoinTLS(t *testing.T) {
 		"altered authority": {agent, [][]byte{renamedTo(t, s.Agents, "kuorum-agents")}, pin, "cp1", testNow, "damaged"},
 		"no agent": {
 			issue(s.Agents, func(r *Request) { r.Organizations = nil }), [][]byte{ca}, pin, "cp1", testNow, "is not an agent",
+		},
+		"a worker that was there": {
+			issue(s.Agents, func(r *Request) { r.Organizations = []string{GroupAgents} }), [][]byte{ca}, pin, "cp1", testNow, "is not an agent of a server",
 		},
 		"admin": {
 			issue(s.Agents, func(r *Request) { r.Organizations = []string{GroupAdmins} }),

@@ -71,6 +71,27 @@ func NamedTLS(config *tls.Config, node string) *tls.Config {
 	return named
 }
 
+// ServersTLS is config, of ClientTLS, for the agents of servers alone. That a certificate names a server's address
+// does not make it a server's: a worker may have had that address before.
+func ServersTLS(config *tls.Config) *tls.Config {
+	servers := config.Clone()
+	servers.VerifyConnection = func(state tls.ConnectionState) error {
+		if err := verifyAgentPeer(state); err != nil {
+			return err
+		}
+		return verifyServer(state.VerifiedChains[0][0])
+	}
+	return servers
+}
+
+// verifyServer takes a certificate whose chain was verified.
+func verifyServer(leaf *x509.Certificate) error {
+	if groups := leaf.Subject.Organization; !slices.Contains(groups, GroupAgents) || !slices.Contains(groups, GroupServers) {
+		return fmt.Errorf("%q is not an agent of a server: its certificate needs the organizations %s and %s", leaf.Subject.CommonName, GroupAgents, GroupServers)
+	}
+	return nil
+}
+
 // EtcdClientTLS is for calls to etcd, each of whose members must be made out to
 // the address that is dialled. Its authority signs nothing but etcd's own, so
 // that the chain alone is proof.
