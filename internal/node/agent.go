@@ -132,10 +132,9 @@ func NewAgent(options Options, disk membership.Disk, doors *doors) (*Agent, erro
 	if err := startBy(startedFile, machine.Spec); err != nil {
 		return nil, err
 	}
-	if a.agents, err = membership.NodeClient(component.EtcDir); err != nil {
+	if a.agents, err = a.newClient(); err != nil { // what follows reads new certificates too
 		return nil, err
 	}
-	a.renewAtStart() // what follows reads the new ones
 	if err := a.connect(); err != nil {
 		return nil, fmt.Errorf("cannot configure node %s: %w", machine.Node.Name, err)
 	}

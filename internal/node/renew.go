@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"kuorum/internal/agent"
 	"kuorum/internal/cluster"
 	"kuorum/internal/keyring"
 	"kuorum/internal/membership"
@@ -61,20 +62,17 @@ func (a *Agent) endTokens() {
 	}
 }
 
-// renewAtStart lets a server that was off longer than its certificates' life
-// come back by itself: its components start with new ones.
-func (a *Agent) renewAtStart() {
-	if !a.signs() {
-		return // it has to ask a server, which needs a certificate that counts
+// newClient is what the agent asks others with. A server mends its certificates before, so that one that was off for longer than
+// their life, or has lost one, comes back by itself. Any other node has to ask a server, which takes a certificate that counts.
+func (a *Agent) newClient() (*agent.Client, error) {
+	if a.signs() {
+		if names, err := a.renewOnce(context.Background()); err != nil { // asks nobody
+			a.options.Log.Error("cannot renew certificates", "error", err)
+		} else if len(names) > 0 {
+			a.options.Log.Info("certificates were renewed", "files", strings.Join(names, " "))
+		}
 	}
-	names, err := a.renewOnce(context.Background()) // asks nobody
-	if err != nil {
-		a.options.Log.Error("cannot renew certificates", "error", err)
-		return
-	}
-	if len(names) > 0 {
-		a.options.Log.Info("certificates were renewed", "files", strings.Join(names, " "))
-	}
+	return membership.NodeClient(a.etc)
 }
 
 // renewOnce returns the names of the files that it has written.

@@ -577,3 +577,20 @@ func TestOutdatedIsNotReady(t *testing.T) {
 		}
 	}
 }
+
+// TestServerStartsWithoutItsAgentsKey: it has the authority that makes another.
+func TestServerStartsWithoutItsAgentsKey(t *testing.T) {
+	t.Parallel()
+	v := newVillage(t)
+	a := v.agents["cp1"]
+	if err := os.WriteFile(filepath.Join(a.etc, "pki/agent.key"), nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	client, err := a.newClient()
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := client.Call(t.Context(), v.agents["cp2"].machine.Node.Address, "/v1/health", nil, nil); err != nil {
+		t.Error(err)
+	}
+}
