@@ -82,9 +82,9 @@ func Run(ctx context.Context, options Options) error {
 			return err
 		}
 		err = a.Run(ctx)
+		options.struck = errors.Is(err, errStruck) // not of the node that this machine may be next
 		if errors.Is(err, errReread) {
 			options.Log.Info("reading the node's files again")
-			options.struck = errors.Is(err, errStruck)
 			continue
 		}
 		if err := open.close(); err != nil {
