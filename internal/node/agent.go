@@ -116,16 +116,8 @@ func NewAgent(options Options, disk membership.Disk, doors *doors) (*Agent, erro
 	if !disk.Joining {
 		close(a.complete)
 	}
-	for _, c := range a.components {
-		if c.Reload.Signal != 0 {
-			continue // see rewrite
-		}
-		if err := writeFiles(c); err != nil {
-			return nil, fmt.Errorf("cannot configure %s: %w", c.Name, err)
-		}
-	}
 	stale, err := a.writeChanged(latest)
-	if err != nil {
+	if err := errors.Join(err, writeOutdated(a.components, component.For(latest))); err != nil {
 		return nil, fmt.Errorf("cannot configure node %s: %w", machine.Node.Name, err)
 	}
 	a.stale.Store(&stale)

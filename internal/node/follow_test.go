@@ -273,3 +273,21 @@ func TestStartedBy(t *testing.T) {
 		}
 	}
 }
+
+// TestOlderFilesOnlyForWhatIsOutdated: a balancer would drop the servers that have joined since its machine started, and on a full
+// disk the agent would not come up.
+func TestOlderFilesOnlyForWhatIsOutdated(t *testing.T) {
+	dir := t.TempDir()
+	components := func(age string) []component.Component {
+		return []component.Component{
+			{Name: "endpoint", Files: []component.File{{Path: filepath.Join(dir, "endpoint"), Data: []byte(age), Mode: 0o600, Reread: true}}},
+			{Name: "kubelet", Files: []component.File{{Path: filepath.Join(dir, "kubelet"), Data: []byte(age), Mode: 0o600}}},
+		}
+	}
+	if err := writeOutdated(components("old"), components("new")); err != nil {
+		t.Fatal(err)
+	}
+	if written, err := os.ReadDir(dir); err != nil || len(written) != 1 || written[0].Name() != "kubelet" {
+		t.Errorf("it has written %v: %v", written, err)
+	}
+}

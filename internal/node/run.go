@@ -107,6 +107,18 @@ func Run(ctx context.Context, options Options) error {
 	return nil
 }
 
+// writeOutdated writes the files of what runs on as it was started until the node's turn. All others have the
+// newest, see writeChanged: a program that reads its file again must not find an older one there, however briefly.
+func writeOutdated(started, wanted []component.Component) (err error) {
+	old := outdated(wanted, started)
+	for _, c := range started {
+		if slices.Contains(old, c.Name) && c.Reload.Signal == 0 { // see rewrite
+			err = errors.Join(err, writeFiles(c))
+		}
+	}
+	return err
+}
+
 // putAway makes this machine none of the cluster's any more. Nothing of the node may run.
 func (a *Agent) putAway(ctx context.Context) error {
 	a.options.Log.Warn("the cluster has removed this node: its state is put away", "in", component.VarDir+"/left")
