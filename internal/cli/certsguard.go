@@ -10,6 +10,7 @@ import (
 	"kuorum/internal/advise"
 	"kuorum/internal/cluster"
 	"kuorum/internal/keyring"
+	"kuorum/internal/membership"
 	"kuorum/internal/relocation"
 )
 
@@ -134,6 +135,31 @@ func (c *caRotation) shortenTokens(ctx context.Context, phase keyring.Phase) err
 		if err := c.order(ctx, t, n, r.Status.Started, keyring.Order{Phase: phase}); err != nil {
 			return err
 		}
+	}
+	return nil
+}
+
+// revokeTokens ends the join tokens that still admit somebody, also those of joins that were begun or given up: they lead
+// to an authority that soon signs no more, and who does not mind that would get the new keys by them.
+func (c *caRotation) revokeTokens(ctx context.Context) error {
+	t, _, err := c.look(ctx)
+	if err != nil {
+		return err
+	}
+	limited, cancel := context.WithTimeout(ctx, callPatience)
+	defer cancel()
+	var tokens []membership.Token
+	if err := t.call(limited, membership.TokensPath, nil, &tokens, ""); err != nil {
+		return err
+	}
+	for _, token := range tokens {
+		if token.Spent || !time.Now().Before(token.Expires) {
+			continue
+		}
+		if err := t.call(limited, membership.RevokePath, membership.TokenID{ID: token.ID}, nil, ""); err != nil {
+			return err
+		}
+		c.report.note("join token %s counts no more: kuorum token create", token.ID)
 	}
 	return nil
 }

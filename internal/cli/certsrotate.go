@@ -13,7 +13,6 @@ import (
 	"kuorum/internal/agent"
 	"kuorum/internal/cluster"
 	"kuorum/internal/keyring"
-	"kuorum/internal/membership"
 	"kuorum/internal/parting"
 	"kuorum/internal/step"
 )
@@ -370,29 +369,4 @@ func (c *caRotation) complete(ctx context.Context, phase keyring.Phase) error {
 			return err
 		}
 	}
-}
-
-// revokeTokens ends join tokens that nobody has used: they lead to an authority
-// that soon signs no more.
-func (c *caRotation) revokeTokens(ctx context.Context) error {
-	t, _, err := c.look(ctx)
-	if err != nil {
-		return err
-	}
-	limited, cancel := context.WithTimeout(ctx, callPatience)
-	defer cancel()
-	var tokens []membership.Token
-	if err := t.call(limited, membership.TokensPath, nil, &tokens, ""); err != nil {
-		return err
-	}
-	for _, token := range tokens {
-		if token.UsedBy != "" || !time.Now().Before(token.Expires) {
-			continue
-		}
-		if err := t.call(limited, membership.RevokePath, membership.TokenID{ID: token.ID}, nil, ""); err != nil {
-			return err
-		}
-		c.report.note("join token %s counts no more: kuorum token create", token.ID)
-	}
-	return nil
 }

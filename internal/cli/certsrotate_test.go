@@ -77,7 +77,12 @@ func (r *rotating) agent(name string, request *http.Request) (any, error) {
 		return struct{}{}, keyring.Begin(r.dir(name), time.Now())
 	case membership.TokensPath:
 		soon, past := time.Now().Add(time.Hour), time.Now().Add(-time.Hour)
-		return []membership.Token{{ID: "fresh", Expires: soon}, {ID: "used", Expires: soon, UsedBy: "w1"}, {ID: "old", Expires: past}}, nil
+		return []membership.Token{
+			{ID: "fresh", Expires: soon},
+			{ID: "given up", Expires: soon, UsedBy: "cp4"},
+			{ID: "used", Expires: soon, UsedBy: "w1", Spent: true},
+			{ID: "old", Expires: past},
+		}, nil
 	case membership.RevokePath:
 		var in membership.TokenID
 		err := json.NewDecoder(request.Body).Decode(&in)
@@ -179,7 +184,7 @@ func TestRotateWithAgents(t *testing.T) {
 	if diff := cmp.Diff(all[6:8], r.orders); diff != "" {
 		t.Errorf("orders of the next run (-want +got):\n%s", diff)
 	}
-	if diff := cmp.Diff([]string{"fresh"}, r.revoked); diff != "" {
+	if diff := cmp.Diff([]string{"fresh", "given up"}, r.revoked); diff != "" {
 		t.Errorf("revoked tokens (-want +got):\n%s", diff)
 	}
 	r.orders = nil

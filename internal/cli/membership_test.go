@@ -38,7 +38,8 @@ func TestTokenState(t *testing.T) {
 	now := time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
 	for want, token := range map[string]membership.Token{
 		"for 1m30s": {Expires: now.Add(90*time.Second + time.Millisecond)},
-		"used":      {Expires: now.Add(time.Second), UsedBy: "w1"},
+		"for 1s":    {Expires: now.Add(time.Second), UsedBy: "w1"}, // its join was given up: it admits that node again
+		"used":      {Expires: now.Add(time.Second), UsedBy: "w1", Spent: true},
 		"expired":   {Expires: now, UsedBy: "w1"},
 	} {
 		if got := tokenState(token, now); got != want {

@@ -129,7 +129,7 @@ func tokenState(t membership.Token, now time.Time) string {
 	switch {
 	case !now.Before(t.Expires):
 		return "expired"
-	case t.UsedBy != "":
+	case t.Spent:
 		return "used"
 	}
 	return "for " + t.Expires.Sub(now).Round(time.Second).String()
