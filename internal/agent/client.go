@@ -32,9 +32,6 @@ const StatusPath = "/v1/status"
 // second at most; a machine that is black-holed costs its caller all of it.
 const patience = 1500 * time.Millisecond
 
-// maxAnswer bounds what is read of an answer.
-const maxAnswer = 4 << 20
-
 // Client asks agents. It keeps no state but idle connections and may be used
 // by several goroutines.
 type Client struct {
@@ -69,20 +66,22 @@ func (c *Client) With(change func(*tls.Config) *tls.Config) *Client {
 }
 
 // Report asks the agent of n for its status. It blocks for 1.5 s at most and
-// always returns a report: one with an Error when the agent does not answer.
+// always returns a report: one with an Error when the agent does not answer, or with nothing that may be believed.
 func (c *Client) Report(ctx context.Context, n cluster.Node) cluster.NodeReport {
 	limited, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
 	report := cluster.NodeReport{Name: n.Name, Role: n.Role, Address: n.Address}
 	asked := time.Now()
-	var status cluster.NodeStatus
-	if err := c.get(limited, n.Address, StatusPath, &status); err != nil {
+	resp, err := c.send(limited, n.Address, StatusPath, nil)
+	if err == nil {
+		defer resp.Body.Close()
+		report.Status, err = readStatus(resp)
+	}
+	if err != nil {
 		report.Error = Explain(err)
 		return report
 	}
-	answered := time.Now()
-	report.Status = &status
-	report.ClockOffset = clockOffset(asked, answered, status.Time)
+	report.ClockOffset = clockOffset(asked, time.Now(), report.Status.Time)
 	return report
 }
 
@@ -98,45 +97,34 @@ func (c *Client) Reports(ctx context.Context, nodes []cluster.Node) []cluster.No
 	return reports
 }
 
-func (c *Client) get(ctx context.Context, address, path string, into any) error {
-	return c.Call(ctx, address, path, nil, into)
-}
-
 // Call posts in as JSON to the agent at address, or gets if it is nil, and
 // reads its answer into out, unless that is nil. It blocks until ctx ends. What
-// the agent refuses is a *cluster.Problem, word for word.
+// the agent refuses is a *cluster.Problem, word for word. No text has control characters, but for new lines and tabs.
 func (c *Client) Call(ctx context.Context, address, path string, in, out any) error {
+	resp, err := c.send(ctx, address, path, in)
+	if err != nil {
+		return err
+	}
+	defer resp.Body.Close()
+	return readAnswer(resp, maxAnswer, out)
+}
+
+func (c *Client) send(ctx context.Context, address, path string, in any) (*http.Response, error) {
 	method, body := http.MethodGet, io.Reader(nil)
 	if in != nil {
 		method = http.MethodPost
 		data, err := json.Marshal(in)
 		if err != nil {
-			return fmt.Errorf("cannot ask the agent at %s: %w", address, err)
+			return nil, fmt.Errorf("cannot ask the agent at %s: %w", address, err)
 		}
 		body = bytes.NewReader(data)
 	}
 	url := "https://" + net.JoinHostPort(address, strconv.Itoa(Port)) + path
 	req, err := http.NewRequestWithContext(ctx, method, url, body)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	resp, err := c.http.Do(req)
-	if err != nil {
-		return err
-	}
-	defer resp.Body.Close()
-	answer := json.NewDecoder(io.LimitReader(resp.Body, maxAnswer))
-	switch {
-	case resp.StatusCode == http.StatusOK && out != nil:
-		return answer.Decode(out)
-	case resp.StatusCode == http.StatusOK:
-		return nil
-	}
-	var refused Refusal
-	if answer.Decode(&refused) != nil || refused.What == "" {
-		return fmt.Errorf("it answers %s", resp.Status)
-	}
-	return refused.problem()
+	return c.http.Do(req)
 }
 
 // Refusal is a cluster.Problem on its way from an agent to its caller.
@@ -169,6 +157,9 @@ func Refuse(err error) (Refusal, int) {
 }
 
 func (r Refusal) problem() error {
+	if r.Exit < cluster.ExitError || r.Exit > cluster.ExitTimeout { // of 256 a shell would see 0
+		r.Exit = cluster.ExitError
+	}
 	return &cluster.Problem{What: r.What, Why: r.Why, Do: r.Do, Exit: r.Exit}
 }
 

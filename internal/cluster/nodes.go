@@ -56,6 +56,17 @@ func (r Role) RunsPods() bool { return r == RoleServer || r == RoleWorker }
 // and what they say of it is believed.
 func (r Role) MayVote() bool { return r == RoleServer || r == RoleEtcd }
 
+// Groups in the certificates of such nodes' agents. A role must not come from a name alone, which may be given to another node.
+const (
+	GroupServers = "kuorum:servers"
+	GroupEtcd    = "kuorum:etcd"
+)
+
+// GroupsMayVote is Role.MayVote for the agent that has a certificate with these groups.
+func GroupsMayVote(groups []string) bool {
+	return slices.Contains(groups, GroupServers) || slices.Contains(groups, GroupEtcd)
+}
+
 func (v *validator) counts() {
 	b := &v.spec.Spec
 	const serversPath, etcdPath, workersPath = "spec.servers", etcdNodesPath, "spec.workers"

@@ -319,7 +319,7 @@ func (s *Service) guard(ctx context.Context, spec *cluster.Spec, node cluster.No
 	return sums, cluster.GuardQuorum("remove "+node.Name, sums.Before, sums.After)
 }
 
-// voters asks how etcd's are. Only nodes that may have a member, or use one, have a word in that: a worker may lie.
+// voters asks how etcd's are. Only nodes that may have a member, or use one, know that: there may be thousands of others.
 func (s *Service) voters(spec *cluster.Spec) func(context.Context) ([]cluster.Voter, error) {
 	nodes := slices.DeleteFunc(slices.Clone(spec.Spec.Nodes), func(n cluster.Node) bool { return !n.Role.MayVote() })
 	return func(ctx context.Context) ([]cluster.Voter, error) {

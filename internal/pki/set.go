@@ -11,6 +11,8 @@ import (
 	"maps"
 	"slices"
 	"time"
+
+	"kuorum/internal/cluster"
 )
 
 const (
@@ -26,11 +28,9 @@ const (
 const (
 	GroupAgents = "kuorum:agents"
 	GroupAdmins = "kuorum:admins"
-	// GroupServers is on the certificates of servers' agents beside
-	// GroupAgents: a role must not come from a name alone, which may be given
-	// to another node.
-	GroupServers          = "kuorum:servers"
-	GroupEtcd             = "kuorum:etcd" // likewise, of etcd nodes' agents
+	// GroupServers is on the certificates of servers' agents beside GroupAgents.
+	GroupServers          = cluster.GroupServers
+	GroupEtcd             = cluster.GroupEtcd // likewise, of etcd nodes' agents
 	GroupBalancers        = "kuorum:balancers"
 	GroupAPIServerKubelet = "kuorum:apiserver-kubelet"
 

@@ -151,7 +151,7 @@ func PeerIsServer(state *tls.ConnectionState) bool {
 // PeerIsTrusted tells whether the caller is an administrator, or the agent of a node that may read and write etcd.
 func PeerIsTrusted(state *tls.ConnectionState) bool {
 	_, group, ok := Peer(state)
-	return ok && (group == GroupAdmins || PeerIsServer(state) || slices.Contains(state.VerifiedChains[0][0].Subject.Organization, GroupEtcd))
+	return ok && (group == GroupAdmins || cluster.GroupsMayVote(state.VerifiedChains[0][0].Subject.Organization))
 }
 
 // PeerIs tells whether the caller is the agent of that node. Another machine may have had its name before: with another
