@@ -101,7 +101,11 @@ func (v *view) leaseLog(l cluster.LeaseStatus) string {
 func (v *view) virtualIP() []cluster.Finding {
 	var holders, why []string
 	elsewhere := false // at a node whose agent does not answer, and that is found
-	for _, r := range v.answering() {
+	for _, n := range v.spec.VIPHolders() {
+		r := v.report(n.Name)
+		if !answered(r) {
+			continue
+		}
 		s := r.Status.VIP
 		switch {
 		case s == nil || s.Error != "" && phaseOf(*r.Status, v.spec.VIPKeeper()) != phaseReady:

@@ -39,6 +39,19 @@ func TestWhateverNodesSay(t *testing.T) {
 	}
 }
 
+// TestWorkerHasNoWordOfTheVirtualIP, in a cluster with one or without.
+func TestWorkerHasNoWordOfTheVirtualIP(t *testing.T) {
+	for _, kind := range []cluster.EndpointType{cluster.EndpointLocal, cluster.EndpointVIP} {
+		w := wellWorld(t, 3, 1)
+		w.spec.Spec.Endpoint.Type = kind
+		want := w.review().Findings
+		w.node("w1").VIP = &cluster.VIPStatus{}
+		if diff := gocmp.Diff(want, w.review().Findings); diff != "" {
+			t.Errorf("%s (-before +after):\n%s", kind, diff)
+		}
+	}
+}
+
 // holds checks what is true of every status.
 func holds(t *testing.T, w *world, s cluster.Status) {
 	t.Helper()

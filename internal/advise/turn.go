@@ -67,7 +67,8 @@ func (v *view) etcdTurn(name string) (waitsFor string) {
 // apiWithout tells whether an API server of another node is ready.
 func (v *view) apiWithout(name string) bool {
 	return slices.ContainsFunc(v.answering(), func(r cluster.NodeReport) bool {
-		return r.Name != name && componentOf(*r.Status, apiserver).Phase == phaseReady
+		n, _ := v.spec.Node(r.Name)
+		return r.Name != name && n.Role == cluster.RoleServer && componentOf(*r.Status, apiserver).Phase == phaseReady
 	})
 }
 

@@ -55,6 +55,7 @@ func TestTurn(t *testing.T) {
 				w.node(name).Stale = []string{apiserver}
 				w.phase(name, phaseStarting, apiserver)
 			}
+			w.node("w1").Components = append(w.node("w1").Components, cluster.ComponentStatus{Name: apiserver, Phase: phaseReady}) // it lies
 		}, "cp2", "no other API server is ready"},
 		{"API servers alone need no quorum", 3, func(w *world) {
 			w.node("cp2").Stale = []string{apiserver}
