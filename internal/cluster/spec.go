@@ -372,7 +372,7 @@ func (s *Spec) DNSServiceIP() netip.Addr { return s.service(10) }
 
 func (s *Spec) service(number uint32) netip.Addr {
 	services, err := netip.ParsePrefix(s.Spec.Network.Services)
-	if err != nil {
+	if err != nil || !services.Addr().Is4() {
 		return netip.Addr{}
 	}
 	return hostAddr(services.Masked(), number)

@@ -306,7 +306,7 @@ func (v *validator) dns() {
 			v.refuse(path, "%s is not an IP address", quote(upstream))
 		case a.IsUnspecified() || a.IsMulticast():
 			v.refuse(path, "%s is not the address of a server", a)
-		case a == address:
+		case a.Unmap() == address || a.Unmap() == v.spec.DNSServiceIP():
 			v.clash([]string{path, addressPath}, "%s is the cluster's own DNS: it would ask itself", a)
 		}
 	}
