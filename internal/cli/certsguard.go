@@ -132,7 +132,10 @@ func (c *caRotation) shortenTokens(ctx context.Context, phase keyring.Phase) err
 		if !ok || r.Status == nil || !slices.ContainsFunc(r.Status.TokenKeys, func(k cluster.TokenKey) bool { return k.Until.After(end) }) {
 			continue
 		}
-		if err := c.order(ctx, t, n, r.Status.Started, keyring.Order{Phase: phase}); err != nil {
+		if err := c.order(ctx, t, n, keyring.Order{Phase: phase}); err != nil {
+			return err
+		}
+		if err := c.await(ctx, n.Name, r.Status.Started); err != nil {
 			return err
 		}
 	}

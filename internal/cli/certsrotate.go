@@ -38,6 +38,7 @@ type caRotation struct {
 	dryRun  bool
 	report  *progress
 	resumed bool // the new authorities were there before this run
+	ended   bool // the last node has forgotten the old ones: another run would begin anew
 }
 
 func (a *app) certsRotate() *cobra.Command {
@@ -111,11 +112,26 @@ func (c *caRotation) run(ctx context.Context) error {
 		again += fmt.Sprintf(" --old-tokens %v", c.tokens)
 	}
 	if err := step.Run(ctx, steps, c.report); err != nil {
-		c.app.talk("to go on: %s\n", again)
-		return err
+		return c.failure(err, again)
 	}
 	c.tellRest(again)
 	return nil
+}
+
+// failure is that of a step, with what is left to do. Where old tokens may still have to be shortened, that takes another run in any case.
+func (c *caRotation) failure(err error, again string) error {
+	if !c.ended || c.resumed && c.tokens < keyring.TokenLife {
+		c.app.talk("to go on: %s\n", again)
+		return err
+	}
+	ended := &cluster.Problem{
+		What: "the authorities are replaced, and the last step was not seen to its end", Err: err,
+		Do: "kuorum status --wait    (another rotate-ca would replace them once more)", GoesOn: true,
+	}
+	if cause, ok := errors.AsType[*cluster.Problem](err); ok {
+		ended.Exit = cause.Exit
+	}
+	return ended
 }
 
 // tellRest says what a run that has come to its end leaves to do.
@@ -298,17 +314,18 @@ func (c *caRotation) move(ctx context.Context, phase keyring.Phase, n cluster.No
 		return err
 	}
 	from, _ := t.spec.Node(r.From)
-	return c.order(ctx, t, n, startedAt(reports, n.Name), keyring.Order{Phase: phase, New: r.New, From: from.Address})
-}
-
-// order tells a node whose agent started at before what to do, and waits until all is
-// well again.
-func (c *caRotation) order(ctx context.Context, t target, n cluster.Node, before time.Time, o keyring.Order) error {
-	o.OldTokens = time.Now().Add(c.tokens)
-	if err := command(ctx, t, n, keyring.RotationPath, o); err != nil {
+	before := startedAt(reports, n.Name)
+	if err := c.order(ctx, t, n, keyring.Order{Phase: phase, New: r.New, From: from.Address}); err != nil {
 		return err
 	}
+	c.ended = phase == keyring.PhaseForget && len(waiting) == 1
 	return c.await(ctx, n.Name, before)
+}
+
+// order tells a node what to do.
+func (c *caRotation) order(ctx context.Context, t target, n cluster.Node, o keyring.Order) error {
+	o.OldTokens = time.Now().Add(c.tokens)
+	return command(ctx, t, n, keyring.RotationPath, o)
 }
 
 // await waits until another agent of the node than the one that started at

@@ -216,6 +216,32 @@ func TestRotateWithAgents(t *testing.T) {
 	}
 }
 
+// TestRotationThatFailsAtItsEnd must not be run again: it would begin anew, and end the kubeconfigs that people have just fetched.
+func TestRotationThatFailsAtItsEnd(t *testing.T) {
+	t.Parallel()
+	for last, ended := range map[string]bool{"forget cp1": false, "forget w1": true} {
+		r := newRotating(t)
+		ctx, interrupt := context.WithCancel(t.Context())
+		defer interrupt()
+		look := r.look
+		r.look = func(context.Context) (target, []cluster.NodeReport, error) {
+			if slices.Contains(r.orders, last) {
+				interrupt()
+				return target{}, nil, ctx.Err()
+			}
+			return look(ctx)
+		}
+		steps, err := r.steps(ctx)
+		if err != nil {
+			t.Fatal(err)
+		}
+		err = r.failure(step.Run(ctx, steps, r.report), "it")
+		if problem, ok := errors.AsType[*cluster.Problem](err); err == nil || (ok && problem.GoesOn) != ended {
+			t.Errorf("interrupted after %s: %v", last, err)
+		}
+	}
+}
+
 // TestResumedRotationSaysSo: it does not lock out who has the disk of a server that was lost on the way.
 func TestResumedRotationSaysSo(t *testing.T) {
 	t.Parallel()

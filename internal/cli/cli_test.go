@@ -281,6 +281,11 @@ func TestFinish(t *testing.T) {
 		},
 		{"interrupted", interrupted, errors.New("context canceled"), 130, "interrupted: run the same command again to complete it\n"},
 		{
+			"interrupted, and it goes on", interrupted,
+			awaitVoter(interrupted, target{reports: func(ctx context.Context) ([]cluster.NodeReport, error) { return nil, ctx.Err() }}, "cp3"),
+			130, "interrupted: the new member of cp3 does not vote yet: it goes on by itself\n  do:  kuorum etcd status\n",
+		},
+		{
 			"all parts", t.Context(),
 			fmt.Errorf("outer: %w", &cluster.Problem{What: "what", Why: "one\ntwo", Do: "first\n   second", Log: "/log", Exit: 5}),
 			5, "error: what\n  why: one\n       two\n  do:  first\n       second\n  log: /log\n",

@@ -71,6 +71,9 @@ func rebuild(ctx context.Context, t target, node cluster.Node) error {
 	if _, refused := errors.AsType[*cluster.Problem](err); err == nil || refused {
 		return err
 	}
+	if ctx.Err() != nil { // an agent that has the order carries it out, whoever waits for that
+		return &cluster.Problem{What: node.Name + " may get a new member all the same", Do: "kuorum etcd status", Exit: cluster.ExitTimeout, GoesOn: true}
+	}
 	return &cluster.Problem{
 		What: "the agent of " + node.Name + " does not do it", Why: agent.Explain(err),
 		Do: "kuorum status; a machine that is lost: kuorum node remove " + node.Name, Exit: cluster.ExitNoQuorum,
@@ -91,7 +94,7 @@ func awaitVoter(ctx context.Context, t target, name string) error {
 		case <-ctx.Done():
 			return &cluster.Problem{
 				What: "the new member of " + name + " does not vote yet: it goes on by itself", Err: err,
-				Do: "kuorum etcd status", Exit: cluster.ExitTimeout,
+				Do: "kuorum etcd status", Exit: cluster.ExitTimeout, GoesOn: true,
 			}
 		case <-tick.C:
 		}

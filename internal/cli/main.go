@@ -84,7 +84,11 @@ func (a *app) finish(ctx context.Context, err error) int {
 		return int(code)
 	}
 	if errors.Is(context.Cause(ctx), errInterrupted) {
-		fmt.Fprintln(a.process.Err, "interrupted: run the same command again to complete it")
+		advice := "run the same command again to complete it"
+		if ok && problem.GoesOn {
+			advice = problem.What + "\n  do:  " + problem.Do
+		}
+		fmt.Fprintln(a.process.Err, "interrupted:", advice)
 		return cluster.ExitInterrupted
 	}
 	if !ok {

@@ -28,6 +28,8 @@ type Problem struct {
 	Log  string // path of the log that says more, may be empty
 	Exit int    // exit code; 0 means ExitError
 	Err  error  // wrapped cause, may be nil
+	// GoesOn: the work goes on without the command, which must not be given again. So it is after ^C too.
+	GoesOn bool
 }
 
 // Error puts What, Why and the wrapped error on one line, for logs. A person

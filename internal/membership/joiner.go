@@ -311,7 +311,7 @@ func (f Finish) Run(ctx context.Context) error {
 		case <-ctx.Done():
 			return &cluster.Problem{
 				What: f.Self.Name + " has not joined yet: it goes on by itself", Err: last,
-				Do: "kuorum status --wait", Exit: cluster.ExitTimeout,
+				Do: "kuorum status --wait", Exit: cluster.ExitTimeout, GoesOn: true,
 			}
 		case <-tick.C:
 		}
