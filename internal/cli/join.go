@@ -228,13 +228,13 @@ func awaitLeft(ctx context.Context) error {
 	tick := time.NewTicker(100 * time.Millisecond)
 	defer tick.Stop()
 	for {
-		if _, err := membership.Read(component.EtcDir); errors.Is(err, membership.ErrNoNode) {
+		if membership.HasLeft(component.EtcDir, component.VarDir) {
 			return nil
 		}
 		select {
 		case <-ctx.Done():
 			return &cluster.Problem{
-				What: "this node has left the cluster and still runs", Err: context.Cause(ctx),
+				What: "this node has left the cluster, and is not put away yet", Err: context.Cause(ctx),
 				Do: "kuorum leave --force", Exit: cluster.ExitTimeout,
 			}
 		case <-tick.C:

@@ -145,6 +145,14 @@ func Leave(dir, data string) error {
 	return nil
 }
 
+// HasLeft tells whether Leave has come to its end: the machine has neither keys nor data of etcd in their places.
+func HasLeft(dir, data string) bool {
+	entries, err := os.ReadDir(dir)
+	_, member := os.Stat(filepath.Join(data, etcdDir, "member"))
+	_, key := os.Stat(filepath.Join(data, component.WireGuardKey))
+	return ignoreMissing(err) == nil && len(entries) == 0 && errors.Is(member, fs.ErrNotExist) && errors.Is(key, fs.ErrNotExist)
+}
+
 // putAway moves a directory of data, if it is there, in place of what was put away
 // before.
 func putAway(data, name string) error {

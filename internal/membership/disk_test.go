@@ -106,6 +106,18 @@ func TestSetAside(t *testing.T) {
 	}
 }
 
+// TestHasNotLeftHalfWay: a join right after it would be refused, and a machine that is switched off keep its keys.
+func TestHasNotLeftHalfWay(t *testing.T) {
+	t.Parallel()
+	for _, left := range []string{"etc/pki", "var/etcd/member"} {
+		root := t.TempDir()
+		must(t, os.MkdirAll(filepath.Join(root, left), 0o700))
+		if HasLeft(filepath.Join(root, "etc"), filepath.Join(root, "var")) {
+			t.Errorf("it has left, with %s in its place", left)
+		}
+	}
+}
+
 func TestLeave(t *testing.T) {
 	t.Parallel()
 	root := t.TempDir()
@@ -127,6 +139,9 @@ func TestLeave(t *testing.T) {
 		member("history", content)
 		must(t, os.WriteFile(filepath.Join(data, component.WireGuardKey), []byte(content), 0o600))
 		must(t, Leave(dir, data))
+		if !HasLeft(dir, data) {
+			t.Error("who waits for it is not told")
+		}
 		reads("etcd/member/db", content)
 		reads("history/db", content)
 		reads("etc/pki/ca.key", "secret")
