@@ -169,11 +169,10 @@ func (a *app) store() (lab.Store, error) {
 	if err != nil {
 		return lab.Store{}, fmt.Errorf("cannot use KUORUM_STATE: %w", err)
 	}
-	return lab.Store{Root: withoutLinks(root), Exe: exe}, nil
+	return lab.Store{Root: withoutLinks(root), Exe: exe}, nil // control groups are named by it, however it is spelled
 }
 
-// withoutLinks follows the links in as much of an absolute path as exists. A lab's control groups
-// are named by its path, so that must be the same however it is spelled.
+// withoutLinks follows the links in as much of a path as exists.
 func withoutLinks(path string) string {
 	if resolved, err := filepath.EvalSymlinks(path); err == nil {
 		return resolved

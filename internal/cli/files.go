@@ -26,6 +26,9 @@ const fewFiles = 5
 func (a *app) writeFiles(files []userFile, force bool) error { //nolint:revive // the user's own flag
 	stale := map[string]bool{}
 	for _, f := range files {
+		if info, err := os.Stat(f.path); err == nil && !info.Mode().IsRegular() { // as root a file would take the place of /dev/null
+			return usage("%s is no regular file: name another place", f.path)
+		}
 		have, err := os.ReadFile(f.path)
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return fmt.Errorf("cannot compare with what is there: %w", err)
@@ -39,7 +42,7 @@ func (a *app) writeFiles(files []userFile, force bool) error { //nolint:revive /
 	for _, f := range files {
 		said := "as it should be"
 		if stale[f.path] {
-			if err := host.WriteFile(f.path, f.data, f.mode); err != nil {
+			if err := host.WriteFile(withoutLinks(f.path), f.data, f.mode); err != nil {
 				return err
 			}
 			said = "written"
