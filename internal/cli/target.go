@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -124,7 +125,7 @@ func (a *app) target() (target, error) {
 		again := func() (target, error) { return nodeTarget(component.EtcDir) }
 		t, err := again()
 		t.again = again
-		return t, err
+		return t, cmp.Or(a.meansOwn(component.EtcDir), err)
 	}
 	l, err := a.open()
 	if err != nil {
@@ -139,6 +140,18 @@ func (a *app) target() (target, error) {
 		return labTarget(now), nil
 	}
 	return t, nil
+}
+
+// meansOwn refuses another cluster's name on the node whose files are in dir: that can only work on its own.
+func (a *app) meansOwn(dir string) error {
+	named := cmp.Or(a.cluster, a.process.Env("KUORUM_CLUSTER"))
+	if named == "" {
+		return nil
+	}
+	if disk, err := membership.Read(dir); err == nil && disk.Spec.Metadata.Name != named {
+		return usage("this machine is a node of cluster %s, and cannot work on %q", disk.Spec.Metadata.Name, named)
+	}
+	return nil
 }
 
 func labTarget(l *lab.Lab) target {

@@ -18,6 +18,28 @@ import (
 
 // TestNodeTarget: a worker's own files are enough to ask all agents, and each
 // of those it needs is missed.
+// TestNodeWorksOnItsOwnClusterOnly: all clusters have a cp3 to remove.
+func TestNodeWorksOnItsOwnClusterOnly(t *testing.T) {
+	spec, err := cluster.New("prod", 1, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	dir := t.TempDir()
+	if err := (membership.Disk{Name: "cp1", Spec: spec}).Write(dir); err != nil {
+		t.Fatal(err)
+	}
+	for named, may := range map[string]bool{"": true, "prod": true, "test": false} {
+		byVariable, _, _ := testApp(t, map[string]string{"KUORUM_CLUSTER": named})
+		byFlag, _, _ := testApp(t, nil)
+		byFlag.cluster = named
+		for _, a := range []*app{byVariable, byFlag} {
+			if err := a.meansOwn(dir); (err == nil) != may {
+				t.Errorf("%q: %v", named, err)
+			}
+		}
+	}
+}
+
 func TestNodeTarget(t *testing.T) {
 	spec, err := cluster.New("demo", 1, 1)
 	if err != nil {

@@ -51,6 +51,9 @@ func onMachine() bool {
 
 // toolOnMachine becomes the tool, with the node's own files.
 func (a *app) toolOnMachine(name string, args []string) error {
+	if err := a.meansOwn(component.EtcDir); err != nil {
+		return err
+	}
 	etc := func(file string) string { return filepath.Join(component.EtcDir, file) }
 	endpoints, keys := ownEtcd(component.EtcDir)
 	env := map[string]map[string]string{
