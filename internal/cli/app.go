@@ -95,7 +95,7 @@ func group(root *cobra.Command, id string, commands ...*cobra.Command) {
 }
 
 // refuseBadArguments makes every command's own complaint about its arguments,
-// or about flags that exclude each other, a usage error.
+// or about flags that are missing or exclude each other, a usage error.
 func refuseBadArguments(cmd *cobra.Command) {
 	if check := cmd.Args; check != nil {
 		cmd.Args = func(cmd *cobra.Command, args []string) error {
@@ -104,7 +104,7 @@ func refuseBadArguments(cmd *cobra.Command) {
 			}
 			switch err := check(cmd, args); {
 			case err == nil:
-				if err := cmd.ValidateFlagGroups(); err != nil { // cobra's own look comes later
+				if err := errors.Join(cmd.ValidateRequiredFlags(), cmd.ValidateFlagGroups()); err != nil { // cobra's own look comes later
 					return refuseArguments(cmd, err)
 				}
 				return nil
