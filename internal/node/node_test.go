@@ -311,3 +311,10 @@ func TestResolver(t *testing.T) {
 		t.Errorf("with the file it is %q", got)
 	}
 }
+
+// TestErrorsOfAStatusAreBrief: else who writes a thousand policies that are refused would have all nodes taken for lost.
+func TestErrorsOfAStatusAreBrief(t *testing.T) {
+	if none, long := briefly(nil), briefly(errors.New(strings.Repeat("x", 1<<20))); none != "" || len(long) != 4000 {
+		t.Errorf("got %q, and %d characters", none, len(long))
+	}
+}

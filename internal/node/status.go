@@ -73,11 +73,11 @@ func (a *Agent) Status(ctx context.Context) cluster.NodeStatus {
 		s.Ready = s.Ready && told.Phase == string(supervise.PhaseReady)
 		s.Components = append(s.Components, told)
 	}
-	if policies := a.policies.Load(); policies != nil && policies.Err() != nil {
-		s.Policies = policies.Err().Error()
+	if policies := a.policies.Load(); policies != nil {
+		s.Policies = briefly(policies.Err())
 	}
-	if zones := a.zones.Load(); zones != nil && zones.Err() != nil {
-		s.Zones = zones.Err().Error()
+	if zones := a.zones.Load(); zones != nil {
+		s.Zones = briefly(zones.Err())
 	}
 	if stale := a.stale.Load(); stale != nil {
 		s.Stale = *stale
@@ -314,4 +314,12 @@ func diskStatus(dir string) cluster.DiskStatus {
 		return cluster.DiskStatus{} // not known
 	}
 	return cluster.DiskStatus{FreeBytes: free, SizeBytes: size}
+}
+
+// briefly is the beginning of an error, if there is one. Users of the API decide how long some are, and nobody reads a status that is too long.
+func briefly(err error) string {
+	if err == nil {
+		return ""
+	}
+	return fmt.Sprintf("%.4000s", err)
 }
