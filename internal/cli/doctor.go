@@ -138,7 +138,7 @@ func (a *app) patient(pre bool) (patient, error) {
 		}
 	}
 	t, err := nodeTarget(component.EtcDir)
-	if err != nil {
+	if err := errors.Join(a.meansOwn(component.EtcDir), err); err != nil {
 		return patient{}, err
 	}
 	self, _ := disk.Spec.Node(disk.Name)

@@ -154,6 +154,9 @@ cluster.yaml and of Kubernetes. Then its components stop, and what it kept is mo
 /var/lib/kuorum/left. With --force only the latter, at once, for a cluster that does not answer.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
+			if err := a.meansOwn(component.EtcDir); err != nil {
+				return err
+			}
 			if force {
 				ctx, cancel := context.WithTimeout(cmd.Context(), r.timeout)
 				defer cancel()
