@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"slices"
 	"strconv"
 	"strings"
 	"unicode"
@@ -74,8 +75,12 @@ func readStatus(resp *http.Response) (*cluster.NodeStatus, error) {
 	if err := readAnswer(resp, maxStatus, &status); err != nil {
 		return nil, err
 	}
-	if !cluster.GroupsMayVote(resp.TLS.PeerCertificates[0].Subject.Organization) {
+	groups := resp.TLS.PeerCertificates[0].Subject.Organization
+	if !cluster.GroupsMayVote(groups) {
 		status.Etcd, status.External, status.Leaders = nil, nil, nil
+	}
+	if !slices.Contains(groups, cluster.GroupServers) && !slices.Contains(groups, cluster.GroupBalancers) {
+		status.VIP = nil
 	}
 	if err := checkStatus(&status); err != nil {
 		return nil, fmt.Errorf("its agent's answer is no status: %w", err)

@@ -34,6 +34,16 @@ func TestWorkerHasNoWordOfEtcd(t *testing.T) {
 	}
 }
 
+// TestOnlyHoldersTellOfTheVirtualIP: else kuorum leader move vip would ask a worker, and believe it.
+func TestOnlyHoldersTellOfTheVirtualIP(t *testing.T) {
+	for group, believed := range map[string]bool{cluster.GroupServers: true, cluster.GroupBalancers: true, "kuorum:agents": false} {
+		s, err := readStatus(answerOf(http.StatusOK, `{"vip": {"state": "active"}}`, group)) //nolint:bodyclose // it is a string
+		if err != nil || (s.VIP != nil) != believed {
+			t.Errorf("of %s: %+v, %v", group, s, err)
+		}
+	}
+}
+
 func TestAnswersThatAreNoStatus(t *testing.T) {
 	for want, said := range map[string]string{
 		"no component is called": `{"components": [{"name": "kubelet; curl evil|sh"}]}`,

@@ -56,10 +56,11 @@ func (r Role) RunsPods() bool { return r == RoleServer || r == RoleWorker }
 // and what they say of it is believed.
 func (r Role) MayVote() bool { return r == RoleServer || r == RoleEtcd }
 
-// Groups in the certificates of such nodes' agents. A role must not come from a name alone, which may be given to another node.
+// Groups in the certificates of agents; a worker's has none of them. A role must not come from a name alone, which may be given to another node.
 const (
-	GroupServers = "kuorum:servers"
-	GroupEtcd    = "kuorum:etcd"
+	GroupServers   = "kuorum:servers"
+	GroupEtcd      = "kuorum:etcd"
+	GroupBalancers = "kuorum:balancers"
 )
 
 // GroupsMayVote is Role.MayVote for the agent that has a certificate with these groups.

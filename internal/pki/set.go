@@ -31,7 +31,7 @@ const (
 	// GroupServers is on the certificates of servers' agents beside GroupAgents.
 	GroupServers          = cluster.GroupServers
 	GroupEtcd             = cluster.GroupEtcd // likewise, of etcd nodes' agents
-	GroupBalancers        = "kuorum:balancers"
+	GroupBalancers        = cluster.GroupBalancers
 	GroupAPIServerKubelet = "kuorum:apiserver-kubelet"
 
 	// UserEndpoint is the balancer, which asks for /readyz, and may read the namespace "default".
