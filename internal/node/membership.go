@@ -118,7 +118,7 @@ func isNode(r *http.Request, spec *cluster.Spec, name string) bool {
 // can say that: the server's own cluster.yaml may not know yet who has the name now.
 func (s *server) speaksFor(r *http.Request, name string) error {
 	caller, group, _ := pki.Peer(r.TLS)
-	if group == pki.GroupAdmins || isNode(r, s.spec.Load(), name) {
+	if group == pki.GroupAdmins {
 		return nil
 	}
 	spec, err := s.members.Register.Spec(r.Context())
@@ -188,6 +188,10 @@ func refuse(w http.ResponseWriter, err error) {
 // server asks etcd who is one; an etcd node goes by its own cluster.yaml, and so does
 // a server whose member does not answer, as one that is to be replaced may not.
 func (a *Agent) mayRebuild(r *http.Request) error {
+	refusal := a.commands(r)
+	if refusal == nil {
+		return nil
+	}
 	if a.server != nil {
 		err := a.server.speaksFor(r, a.machine.Node.Name)
 		problem, ok := errors.AsType[*cluster.Problem](err)
@@ -198,7 +202,7 @@ func (a *Agent) mayRebuild(r *http.Request) error {
 	if a.fromServer(r) {
 		return nil
 	}
-	return a.commands(r)
+	return refusal
 }
 
 // rebuild has another server replace this node's member, then starts the

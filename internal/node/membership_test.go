@@ -295,22 +295,27 @@ func TestFormerWorkerIsNotItsSuccessor(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	r.agent.spec.Store(without)
 	err = r.agent.server.members.Register.Change(t.Context(), "test", func(*cluster.Spec) (*cluster.Spec, error) {
 		return without.With(cluster.Node{Name: "w2", Role: cluster.RoleServer})
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
-	for path, in := range map[string]any{
-		membership.RenewPath:   membership.Renewal{Name: "w2"},
-		membership.RemovePath:  membership.Removal{Name: "w2", Force: true},
-		membership.RejoinPath:  membership.RejoinRequest{Name: "w2"},
-		relocation.ArrivedPath: relocation.Arrival{Name: "w2"},
-	} {
-		if code, said := r.call(t, &former, http.MethodPost, path, in); code != http.StatusConflict {
-			t.Errorf("%s answers %d: %.200s", path, code, said)
+	for heard, spec := range map[string]*cluster.Spec{"nothing": r.spec, "of the removal": without} {
+		r.agent.spec.Store(spec)
+		for path, in := range map[string]any{
+			membership.RenewPath:   membership.Renewal{Name: "w2"},
+			membership.RemovePath:  membership.Removal{Name: "w2", Force: true},
+			relocation.ArrivedPath: relocation.Arrival{Name: "w2"},
+		} {
+			if code, said := r.call(t, &former, http.MethodPost, path, in); code != http.StatusConflict {
+				t.Errorf("having heard %s, %s answers %d: %.200s", heard, path, code, said)
+			}
 		}
+	}
+	r.agent.spec.Store(without)
+	if code, said := r.call(t, &former, http.MethodPost, membership.RejoinPath, membership.RejoinRequest{Name: "w2"}); code != http.StatusConflict {
+		t.Errorf("its member is replaced, with %d: %.200s", code, said)
 	}
 }
 
