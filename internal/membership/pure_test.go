@@ -62,6 +62,7 @@ func TestReplaceable(t *testing.T) {
 	member := func(n string, learner bool) cluster.EtcdMember {
 		return cluster.EtcdMember{ID: n, PeerURLs: []string{peerURL(node(n))}, Learner: learner}
 	}
+	well := Removed{Before: cluster.QuorumSum{Healthy: 3}, After: cluster.QuorumSum{Healthy: 2}}
 	three := []cluster.EtcdMember{member("1", false), member("2", false), member("3", false)}
 	for name, tc := range map[string]struct {
 		members []cluster.EtcdMember
@@ -84,13 +85,15 @@ func TestReplaceable(t *testing.T) {
 		for id := range strings.FieldsSeq(tc.of) {
 			alarms = append(alarms, cluster.EtcdAlarm{Member: id, Kind: tc.alarm})
 		}
-		err := replaceable(node("2"), tc.members, alarms)
+		err := replaceable(node("2"), well, tc.members, alarms)
 		if tc.want != "" {
 			wants(t, err, cluster.ExitRefused, tc.want)
 		} else if err != nil {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
+	// While a voter is missing no other is replaced: the two would wait for each other.
+	must(t, replaceable(node("2"), Removed{Before: well.After, After: well.After}, three, []cluster.EtcdAlarm{{Member: "3", Kind: alarmCorrupt}}))
 }
 
 func TestInitialCluster(t *testing.T) {

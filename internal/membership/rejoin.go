@@ -46,10 +46,11 @@ func (s *Service) Rejoin(ctx context.Context, r RejoinRequest) (component.Initia
 	if err := s.checkVoters(ctx, disk.Spec, node); err != nil {
 		return component.InitialCluster{}, err
 	}
-	if _, err := s.guard(ctx, disk.Spec, node, false); err != nil {
+	sums, err := s.guard(ctx, disk.Spec, node, false)
+	if err != nil {
 		return component.InitialCluster{}, err
 	}
-	if err := s.mayReplace(ctx, node); err != nil {
+	if err := s.mayReplace(ctx, node, sums); err != nil {
 		return component.InitialCluster{}, err
 	}
 	if err := s.removeMember(ctx, node); err != nil {
@@ -61,7 +62,7 @@ func (s *Service) Rejoin(ctx context.Context, r RejoinRequest) (component.Initia
 	return s.addAgain(ctx, node)
 }
 
-func (s *Service) mayReplace(ctx context.Context, node cluster.Node) error {
+func (s *Service) mayReplace(ctx context.Context, node cluster.Node, sums Removed) error {
 	members, err := s.Etcd.Members(ctx)
 	if err != nil {
 		return err
@@ -70,12 +71,12 @@ func (s *Service) mayReplace(ctx context.Context, node cluster.Node) error {
 	if err != nil {
 		return err
 	}
-	return replaceable(node, members, alarms)
+	return replaceable(node, sums, members, alarms)
 }
 
 // replaceable refuses what would end with one member less, or spread damage: etcd takes one learner at a time, and
-// no join while an alarm stays.
-func replaceable(node cluster.Node, members []cluster.EtcdMember, alarms []cluster.EtcdAlarm) error {
+// no join while an alarm stays. sums are of the removal of the node's member.
+func replaceable(node cluster.Node, sums Removed, members []cluster.EtcdMember, alarms []cluster.EtcdAlarm) error {
 	for _, m := range members {
 		if m.Learner && !belongs(m, node) {
 			return notReplaced(node, cmp.Or(m.Name, m.ID)+" is new itself, and has no vote yet", "kuorum etcd status, and again when it votes")
@@ -84,12 +85,13 @@ func replaceable(node cluster.Node, members []cluster.EtcdMember, alarms []clust
 	if slices.ContainsFunc(alarms, func(a cluster.EtcdAlarm) bool { return a.Kind == alarmNoSpace }) {
 		return notReplaced(node, "etcd's database is full: the old one could be removed, and no new one added", "kuorum etcd status says how to make room; then again")
 	}
-	return mendsDamage(node, members, alarms)
+	return mendsDamage(node, sums, members, alarms)
 }
 
-// mendsDamage is nil if no member is damaged, or that of the node is. Where etcd does not know which one is, a new member might take
-// the wrong data and make them a majority's, unless there is just one other: who gives the order has chosen that.
-func mendsDamage(node cluster.Node, members []cluster.EtcdMember, alarms []cluster.EtcdAlarm) error {
+// mendsDamage is nil if no member is damaged, or that of the node is, or is missing: the damaged one is not replaced before that has gone.
+// Where etcd does not know which one is damaged, a new member might take the wrong data and make them a majority's, unless there is just
+// one other: who gives the order has chosen that.
+func mendsDamage(node cluster.Node, sums Removed, members []cluster.EtcdMember, alarms []cluster.EtcdAlarm) error {
 	damaged := func(m cluster.EtcdMember) bool {
 		return slices.ContainsFunc(alarms, func(a cluster.EtcdAlarm) bool { return a.Kind == alarmCorrupt && a.Member == m.ID })
 	}
@@ -97,10 +99,9 @@ func mendsDamage(node cluster.Node, members []cluster.EtcdMember, alarms []clust
 	if damaged(cluster.EtcdMember{ID: someMember}) && len(others) > 1 {
 		return notReplaced(node, "etcd's members have different data, and which is wrong is not known", "docs/findings.md, etcd-corrupt, has the steps")
 	}
-	own := slices.ContainsFunc(members, func(m cluster.EtcdMember) bool { return belongs(m, node) && damaged(m) })
-	if at := slices.IndexFunc(others, damaged); at >= 0 && !own {
-		name := cmp.Or(others[at].Name, others[at].ID)
-		return notReplaced(node, "it is "+name+" that is damaged: until that is mended no new member is added", "kuorum etcd rebuild "+name)
+	well := sums.After.Healthy < sums.Before.Healthy && !slices.ContainsFunc(members, func(m cluster.EtcdMember) bool { return belongs(m, node) && damaged(m) })
+	if at := slices.IndexFunc(others, damaged); at >= 0 && well {
+		return notReplaced(node, "it is "+cmp.Or(others[at].Name, others[at].ID)+" that is damaged: until that is mended no new member is added", "kuorum etcd status says how")
 	}
 	return nil
 }
