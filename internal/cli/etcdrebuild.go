@@ -71,7 +71,7 @@ func rebuild(ctx context.Context, t target, node cluster.Node) error {
 	if _, refused := errors.AsType[*cluster.Problem](err); err == nil || refused {
 		return err
 	}
-	if ctx.Err() != nil { // an agent that has the order carries it out, whoever waits for that
+	if limited.Err() != nil { // an agent that has the order carries it out, whoever waits for that
 		return &cluster.Problem{What: node.Name + " may get a new member all the same", Do: "kuorum etcd status", Exit: cluster.ExitTimeout, GoesOn: true}
 	}
 	return &cluster.Problem{

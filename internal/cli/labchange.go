@@ -152,7 +152,7 @@ func (n *labAddition) join(ctx context.Context) error {
 	}
 	if n.isNode() { // its member may vote: the disk is the cluster's
 		return &cluster.Problem{
-			What: n.node.Name + " is a node, and its join has not come to its end: its machine stays", Err: err,
+			What: n.node.Name + " is a node, and its join has not come to its end: its machine stays", Err: err, GoesOn: true,
 			Do: fmt.Sprintf("kuorum lab start %s    (it goes on by itself), or kuorum lab remove %s", n.node.Name, n.node.Name),
 		}
 	}

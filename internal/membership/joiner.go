@@ -269,7 +269,7 @@ func (j *Joiner) awaitReady(ctx context.Context) error {
 		case <-ctx.Done():
 			return &cluster.Problem{
 				What: j.Node.Name + " has joined, and its components are not ready yet", Err: err,
-				Do: "kuorum status", Exit: cluster.ExitTimeout,
+				Do: "kuorum status", Exit: cluster.ExitTimeout, GoesOn: true,
 			}
 		case <-tick.C:
 		}

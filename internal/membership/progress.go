@@ -95,7 +95,7 @@ func takenBack(name string) error {
 	return &cluster.Problem{
 		What: fmt.Sprintf("the join of %s was taken back", name),
 		Why:  fmt.Sprintf("it gave no sign of life for %v, or the node was removed", joinLife),
-		Do:   "kuorum leave --force, then join again", Exit: cluster.ExitRefused,
+		Do:   "kuorum leave --force, then join again; after a removal with a new token", Exit: cluster.ExitRefused,
 	}
 }
 
