@@ -169,15 +169,7 @@ func (a *app) store() (lab.Store, error) {
 	if err != nil {
 		return lab.Store{}, fmt.Errorf("cannot use KUORUM_STATE: %w", err)
 	}
-	return lab.Store{Root: withoutLinks(root), Exe: exe}, nil // control groups are named by it, however it is spelled
-}
-
-// withoutLinks follows the links in as much of a path as exists.
-func withoutLinks(path string) string {
-	if resolved, err := filepath.EvalSymlinks(path); err == nil {
-		return resolved
-	}
-	return filepath.Join(withoutLinks(filepath.Dir(path)), filepath.Base(path))
+	return lab.Store{Root: root, Exe: exe}, nil
 }
 
 // bundle opens the programs built into this one, or those that make bundle

@@ -42,7 +42,7 @@ func (a *app) writeFiles(files []userFile, force bool) error { //nolint:revive /
 	for _, f := range files {
 		said := "as it should be"
 		if stale[f.path] {
-			if err := host.WriteFile(withoutLinks(f.path), f.data, f.mode); err != nil {
+			if err := host.WriteFile(host.WithoutLinks(f.path), f.data, f.mode); err != nil {
 				return err
 			}
 			said = "written"

@@ -66,6 +66,14 @@ func RemoveFile(path string) error {
 	return nil // nor is its directory
 }
 
+// WithoutLinks follows the symbolic links in as much of a path as exists.
+func WithoutLinks(path string) string {
+	if resolved, err := filepath.EvalSymlinks(path); err == nil {
+		return resolved
+	}
+	return filepath.Join(WithoutLinks(filepath.Dir(path)), filepath.Base(path))
+}
+
 func give(f *os.File, uid, gid int) error {
 	if uid < 0 && gid < 0 {
 		return nil

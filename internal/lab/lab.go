@@ -328,9 +328,9 @@ func (l *Lab) path(names ...string) string {
 func (l *Lab) machineDir(node string) string { return l.path("machines", node) }
 
 // cgroupPath is a control group of this very lab: elsewhere on the host (KUORUM_STATE) there
-// may be others of its name.
+// may be others of its name. It is the same by whichever link the lab is found.
 func (l *Lab) cgroupPath(names ...string) string {
-	own := fmt.Sprintf("%s-%08x", l.Name, crc32.ChecksumIEEE([]byte(l.dir)))
+	own := fmt.Sprintf("%s-%08x", l.Name, crc32.ChecksumIEEE([]byte(host.WithoutLinks(l.dir))))
 	return filepath.Join(append([]string{"/kuorum", own}, names...)...)
 }
 
