@@ -57,7 +57,7 @@ func (a *app) importImages(ctx context.Context, files []string) error {
 }
 
 func (a *app) importImage(ctx context.Context, l *lab.Lab, status lab.Status, file string, images []string) error {
-	defer keepRunning()()
+	keepRunning()
 	machines := withPods(status)
 	group, inner := errgroup.WithContext(ctx)
 	for _, m := range machines {

@@ -263,7 +263,7 @@ func (a *app) inMachine(ctx context.Context, l *lab.Lab, name string, argv []str
 	signal.Reset(os.Interrupt)
 	signal.Notify(make(chan os.Signal, 1), os.Interrupt)
 	defer signal.Reset(os.Interrupt)
-	defer keepRunning()()
+	keepRunning()
 	restore := host.KeepTerminal(in)
 	err = m.Console(own, argv, []string{"TERM=" + a.process.Env("TERM"), "LANG=" + a.process.Env("LANG"), "KUBECONFIG=" + lab.MachineKubeconfig}, lab.Streams{In: in, Out: a.process.Out, Err: a.process.Err})
 	// Killed with its machine. Who ends otherwise, also because nobody reads any more, leaves the terminal to a pager.
@@ -273,13 +273,9 @@ func (a *app) inMachine(ctx context.Context, l *lab.Lab, name string, argv []str
 	return err
 }
 
-// keepRunning has this process, and what it starts on a machine, ignore ^Z and what stops a job in the background, until the result is
-// called. A machine does not go off before all that ran on it was waited for, and a process that stands still waits for nobody.
-func keepRunning() (undo func()) {
-	stops := []os.Signal{syscall.SIGTSTP, syscall.SIGTTIN, syscall.SIGTTOU}
-	signal.Ignore(stops...)
-	return func() { signal.Reset(stops...) }
-}
+// keepRunning has this process, and what it starts on a machine, ignore ^Z and what stops a job in the background, for good.
+// A machine does not go off before all that ran on it was waited for, and a process that stands still waits for nobody.
+func keepRunning() { signal.Ignore(syscall.SIGTSTP, syscall.SIGTTIN, syscall.SIGTTOU) }
 
 // logger writes one line of text an event, for files that people read.
 func (a *app) logger() *slog.Logger {
