@@ -25,6 +25,30 @@ func (r Rules) Change(before Rules) nftable.Transaction {
 	return x
 }
 
+// Uses is what nftable.Table.Uses counts in a kernel that has r. One that counts less has lost a rule, or a pod's way to its policies.
+func (r Rules) Uses() int {
+	if len(r.sets) == 0 {
+		return 0
+	}
+	var base nftable.Transaction
+	r.base(&base)
+	uses := base.Rules()
+	for _, lines := range r.chains {
+		for _, l := range lines {
+			uses++
+			if l.verdict != accept && l.verdict != drop {
+				uses++
+			}
+		}
+	}
+	for _, s := range r.sets {
+		if s.Leads {
+			uses += len(s.elements)
+		}
+	}
+	return uses
+}
+
 // follow adds the commands that lead from the rules before to r.
 func (r Rules) follow(x *nftable.Transaction, before Rules) {
 	switch {

@@ -73,6 +73,9 @@ func TestRealChange(t *testing.T) {
 			if diff := cmp.Diff(listed(t, replaced), listed(t, changed)); diff != "" {
 				t.Fatalf("the table (-by nft +by steps):\n%s\nafter\n%s", diff, r.Change(before))
 			}
+			if uses, err := f.Table().Uses(changed.Descriptor()); uses != r.Uses() || err != nil {
+				t.Fatalf("the kernel counts %d uses (%v), want %d, in\n%s", uses, err, r.Uses(), r.Whole())
+			}
 			before = r
 		}
 	}

@@ -32,6 +32,17 @@ func BenchmarkRealLoad(b *testing.B) {
 	})
 }
 
+// BenchmarkRealLook is what it costs an agent, every few seconds, to see that they are all there.
+func BenchmarkRealLook(b *testing.B) {
+	n, r := testnet.New(b).Namespace, Compile(large(1000), IPv4Only, Rules{})
+	commit(b, n, r.Whole())
+	for b.Loop() {
+		if uses, err := IPv4Only.Table().Uses(n.Descriptor()); uses != r.Uses() || err != nil {
+			b.Fatalf("the kernel counts %d uses (%v), want %d", uses, err, r.Uses())
+		}
+	}
+}
+
 // BenchmarkRealOneMore is what a new pod waits for there: one comes, and goes again.
 func BenchmarkRealOneMore(b *testing.B) {
 	few, more := oneMore()

@@ -109,9 +109,6 @@ func (v verdict) term() nftable.Term {
 	return nftable.Jump(string(v))
 }
 
-// Sources is the chain that packets come to first. It has rules as long as there is any policy.
-const Sources = "sources"
-
 // What the names of links begin with: the CNI plugin ptp names those to pods, flannel those to the pods of other machines.
 const podLinks, overlayLinks = "veth", "flannel"
 
@@ -120,7 +117,7 @@ const podLinks, overlayLinks = "veth", "flannel"
 // through a Service comes by here too, and no policy may forbid that.
 func (r Rules) base(x *nftable.Transaction) {
 	const raw, filter = -300, 0 // priorities, by nft's names: raw is before connections are tracked
-	x.AddBaseChain(Sources, nftable.Prerouting, raw)
+	x.AddBaseChain("sources", nftable.Prerouting, raw)
 	x.AddBaseChain("egress", nftable.Forward, filter)
 	x.AddBaseChain("egress-node", nftable.Input, filter)
 	x.AddBaseChain("ingress", nftable.Forward, filter+1)
@@ -142,22 +139,22 @@ func (r Rules) base(x *nftable.Transaction) {
 // sources drops what comes from a pod's link unless its source is an address that is routed there:
 // all other rules know pods by their addresses.
 func sources(x *nftable.Transaction, f Family) {
-	x.AddRule(Sources, nftable.NotFrom(podLinks), nftable.Accept())
+	x.AddRule("sources", nftable.NotFrom(podLinks), nftable.Accept())
 	nobody := netip.IPv4Unspecified() // the search for a route lets it through to everybody on the link
 	switch f {
 	case IPv4Only: // links give themselves addresses of IPv6 all the same
-		x.AddRule(Sources, nftable.IsIPv6(), nftable.Drop())
+		x.AddRule("sources", nftable.IsIPv6(), nftable.Drop())
 	case IPv6:
 		nobody = netip.IPv6Unspecified()
 		// The addresses that links give themselves are to find neighbours, which no policy may forbid. No policy knows
 		// them, so they are for nothing else.
 		ofLink := nftable.Within(f.ip().Source(), nftable.RangeOf(netip.MustParsePrefix("fe80::/10")))
-		x.AddRule(Sources, ofLink, nftable.FindsNeighbour(), nftable.Accept())
-		x.AddRule(Sources, ofLink, nftable.Drop())
+		x.AddRule("sources", ofLink, nftable.FindsNeighbour(), nftable.Accept())
+		x.AddRule("sources", ofLink, nftable.Drop())
 		x.AddRule("egress-node", nftable.FindsNeighbour(), nftable.Accept())
 	}
-	x.AddRule(Sources, nftable.Within(f.ip().Source(), nftable.Range{First: nobody, Last: nobody}), nftable.Drop())
-	x.AddRule(Sources, nftable.NoRouteBack(), nftable.Drop())
+	x.AddRule("sources", nftable.Within(f.ip().Source(), nftable.Range{First: nobody, Last: nobody}), nftable.Drop())
+	x.AddRule("sources", nftable.NoRouteBack(), nftable.Drop())
 }
 
 // overlay keeps pods from the machines' port of VXLAN: what they sent there would come out of it as from whatever pod it

@@ -48,6 +48,8 @@ func (x *Transaction) DeleteChain(name string) {
 	x.add("delete chain", name, func(conn *nftables.Conn, t *nftables.Table) { conn.DelChain(&nftables.Chain{Table: t, Name: name}) })
 }
 
+const addRule = "add rule"
+
 // AddRule appends a rule to a chain. A packet goes through its terms in order, until one does not match; the last is its verdict.
 func (x *Transaction) AddRule(chain string, terms ...Term) {
 	words := []string{chain}
@@ -55,7 +57,7 @@ func (x *Transaction) AddRule(chain string, terms ...Term) {
 		words = append(words, term.words)
 	}
 	family := x.Table.Family
-	x.add("add rule", strings.Join(words, " "), func(conn *nftables.Conn, t *nftables.Table) {
+	x.add(addRule, strings.Join(words, " "), func(conn *nftables.Conn, t *nftables.Table) {
 		conn.AddRule(&nftables.Rule{Table: t, Chain: &nftables.Chain{Name: chain}, Exprs: expressions(family, terms)})
 	})
 }

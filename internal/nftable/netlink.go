@@ -1,6 +1,7 @@
 package nftable
 
 import (
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
@@ -65,4 +66,58 @@ func send(network int, batch []netlink.Message) error {
 	}
 	_, err = socket.Receive()
 	return err
+}
+
+// From the kernel's nf_tables.h.
+const (
+	getChain   = 10<<8 | 4 // NFNL_SUBSYS_NFTABLES, NFT_MSG_GETCHAIN
+	chainTable = 1         // NFTA_CHAIN_TABLE
+	chainUse   = 6         // NFTA_CHAIN_USE, which the library leaves out
+)
+
+// countUses asks for all chains of the family: the kernel does not select them by their table.
+func countUses(network int, t Table) (uses int, err error) {
+	socket, err := netlink.Dial(syscall.NETLINK_NETFILTER, &netlink.Config{NetNS: network})
+	if err != nil {
+		return 0, err
+	}
+	defer func() { _ = socket.Close() }() // the answer has told all
+	if err := socket.SetReadDeadline(time.Now().Add(patience)); err != nil {
+		return 0, err
+	}
+	header := []byte{byte(families()[t.Family]), 0, 0, 0} // nfgenmsg, with which each answer begins too
+	chains, err := socket.Execute(netlink.Message{Header: netlink.Header{Type: getChain, Flags: netlink.Request | netlink.Dump}, Data: header})
+	if err != nil {
+		return 0, err
+	}
+	for _, chain := range chains {
+		if chain.Header.Flags&netlink.DumpInterrupted != 0 {
+			return 0, errors.New("they have changed meanwhile")
+		}
+		table, use, err := readChain(chain.Data[len(header):])
+		if err != nil {
+			return 0, err
+		}
+		if table == t.Name {
+			uses += use
+		}
+	}
+	return uses, nil
+}
+
+func readChain(attributes []byte) (table string, use int, err error) {
+	all, err := netlink.NewAttributeDecoder(attributes)
+	if err != nil {
+		return "", 0, err
+	}
+	all.ByteOrder = binary.BigEndian
+	for all.Next() {
+		switch all.Type() {
+		case chainTable:
+			table = all.String()
+		case chainUse:
+			use = int(all.Uint32())
+		}
+	}
+	return table, use, all.Err()
 }

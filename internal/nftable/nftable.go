@@ -17,16 +17,17 @@ import (
 // Family says which packets a table sees.
 type Family string
 
-// The families that transactions are for, as nft calls them.
+// The families, as nft calls them.
 const (
 	Inet Family = "inet" // those of IPv4 and of IPv6
+	IP   Family = "ip"
 	IP6  Family = "ip6"
 )
 
 // families are all that the kernel has, with its numbers.
 func families() map[Family]nftables.TableFamily {
 	return map[Family]nftables.TableFamily{
-		Inet: nftables.TableFamilyINet, IP6: nftables.TableFamilyIPv6, "ip": nftables.TableFamilyIPv4,
+		Inet: nftables.TableFamilyINet, IP: nftables.TableFamilyIPv4, IP6: nftables.TableFamilyIPv6,
 		"arp": nftables.TableFamilyARP, "bridge": nftables.TableFamilyBridge, "netdev": nftables.TableFamilyNetdev,
 	}
 }
@@ -124,12 +125,33 @@ func (x Transaction) Try(network int) error {
 	return trial.Commit(network)
 }
 
-// HasRules tells whether a chain has any; one that is not there, or whose table is not, has none. See Commit for network.
-func (t Table) HasRules(network int, chain string) (bool, error) {
+// Rules counts the commands that add one.
+func (x Transaction) Rules() (n int) {
+	for _, c := range x.commands {
+		if c.verb == addRule {
+			n++
+		}
+	}
+	return n
+}
+
+// Rules counts those of a chain; one that is not there, or whose table is not, has none. See Commit for network.
+func (t Table) Rules(network int, chain string) (int, error) {
 	conn := &nftables.Conn{NetNS: network}
 	rules, err := conn.GetRules(t.library(), &nftables.Chain{Name: chain})
 	if err != nil {
-		return false, fmt.Errorf("cannot read the chain %s of the table %s: %w", chain, t, err)
+		return 0, fmt.Errorf("cannot read the chain %s of the table %s: %w", chain, t, err)
 	}
-	return len(rules) > 0, nil
+	return len(rules), nil
+}
+
+// Uses counts the rules of a table, and on top of that each rule and element of a map that leads to a chain. The kernel
+// keeps that number for each chain, so no rule is read: to list them takes it the square of their number in time.
+// A table that is not there has none. It fails if somebody changes any table meanwhile. See Commit for network.
+func (t Table) Uses(network int) (int, error) {
+	uses, err := countUses(network, t)
+	if err != nil {
+		return 0, fmt.Errorf("cannot read the chains of the table %s: %w", t, err)
+	}
+	return uses, nil
 }

@@ -89,14 +89,24 @@ func TestRealTry(t *testing.T) {
 	}
 }
 
-func TestRealHasRules(t *testing.T) {
+func TestRealCounts(t *testing.T) {
 	n, x := testnet.New(t).Namespace, friends("friends")
-	for command, want := range map[string]bool{"list ruleset": true, "flush ruleset": false, "flush table inet t": false, "delete chain inet t in": false} {
+	x.AddChain("last")
+	x.AddRule("last", Drop())
+	x.AddRule("in", Jump("last"))
+	for command, want := range map[string]struct{ rules, uses int }{
+		"list ruleset": {2, 4}, "flush chain inet t last": {2, 3}, "flush chain inet t in": {0, 1},
+		"delete chain inet t in": {0, 1}, "flush table inet t": {}, "flush ruleset": {},
+	} {
 		commit(t, n, x)
 		n.Run("nft", command)
 		n.Run("nft", "add table inet other; add chain inet other in; add rule inet other in accept")
-		if has, err := x.Table.HasRules(n.Descriptor(), "in"); has != want || err != nil {
-			t.Errorf("after %s it has rules: %v (%v)", command, has, err)
+		n.Run("nft", "add table ip t; add chain ip t in; add rule ip t in accept")
+		if rules, err := x.Table.Rules(n.Descriptor(), "in"); rules != want.rules || err != nil {
+			t.Errorf("after %s the chain has %d rules (%v), want %d", command, rules, err, want.rules)
+		}
+		if uses, err := x.Table.Uses(n.Descriptor()); uses != want.uses || err != nil {
+			t.Errorf("after %s the table has %d uses (%v), want %d", command, uses, err, want.uses)
 		}
 	}
 }

@@ -223,11 +223,11 @@ func (m *machine) try(lines) error {
 	return m.broken
 }
 
-func (m *machine) emptied() bool {
+func (m *machine) lacks(rules lines) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.looks++
-	return m.rules == ""
+	return m.rules != string(rules)
 }
 
 func (m *machine) has(t *testing.T, want string) {

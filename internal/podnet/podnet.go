@@ -75,7 +75,7 @@ type kernel interface {
 	put(w netpolicy.World) error
 	// try tells why put would fail, and changes nothing.
 	try(w netpolicy.World) error
-	// lost tells whether somebody has removed what was put; the next put brings all of it back.
+	// lost tells whether somebody has removed any of what was put; the next put brings all of it back.
 	lost() bool
 }
 
@@ -187,7 +187,7 @@ func (k *Keeper) keep(ctx context.Context) {
 		case <-look.C:
 			k.hear()
 			if k.kernel.lost() {
-				k.Log.Warn("somebody has removed the rules of the NetworkPolicies, they are loaded again")
+				k.Log.Warn("somebody has removed rules of the NetworkPolicies, they are loaded again")
 				k.poke()
 			}
 			continue

@@ -50,6 +50,8 @@ func (p *picky) change(before, next netpolicy.Rules) error {
 	return p.replace(next)
 }
 
+func (p *picky) lacks(r netpolicy.Rules) bool { return p.machine.lacks(lines(r.Whole().String())) }
+
 // inbound lets everybody in at one port.
 func inbound(name string, port int) *networkingv1.NetworkPolicy {
 	to := intstr.FromInt(port)

@@ -44,8 +44,8 @@ type loader[R any] interface {
 	replace(rules R) error // whatever is there
 	change(before, next R) error
 	try(rules R) error
-	// emptied tells whether the table has surely gone, or its rules have.
-	emptied() bool
+	// lacks tells whether some of the rules have surely gone.
+	lacks(rules R) bool
 }
 
 // netlink is the loader of a family's table in this machine's kernel.
@@ -59,9 +59,10 @@ func (netlink) replace(r netpolicy.Rules) error           { return r.Whole().Com
 func (netlink) change(before, next netpolicy.Rules) error { return next.Change(before).Commit(0) }
 func (netlink) try(r netpolicy.Rules) error               { return r.Whole().Try(0) }
 
-func (n netlink) emptied() bool {
-	has, err := n.family.Table().HasRules(0, netpolicy.Sources)
-	return err == nil && !has
+// lacks lets be what somebody has added, as to trace packets.
+func (n netlink) lacks(r netpolicy.Rules) bool {
+	uses, err := n.family.Table().Uses(0)
+	return err == nil && uses < r.Uses()
 }
 
 // table is one of ours in the kernel.
@@ -91,7 +92,7 @@ func (t *table[R]) put(w netpolicy.World) error {
 func (t *table[R]) try(w netpolicy.World) error { return t.loader.try(t.loader.compile(w, t.has)) }
 
 func (t *table[R]) lost() bool {
-	if !t.sure || !t.any || !t.loader.emptied() {
+	if !t.sure || !t.any || !t.loader.lacks(t.has) {
 		return false
 	}
 	t.sure = false

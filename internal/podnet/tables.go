@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -22,27 +23,30 @@ func nft(ctx context.Context, script string) error {
 	return err
 }
 
-// listTables is what nft calls those that there are, such as "table ip kube-proxy".
-func listTables() (list []string, err error) {
-	tables, err := nftable.List(0)
-	for _, t := range tables {
-		list = append(list, "table "+t.String())
-	}
-	return list, err
+// chain is one of nftables, and of this machine.
+type chain struct {
+	table nftable.Table
+	name  string
 }
 
-// writers are the components that keep tables of nftables, with what nft calls these. They write what has
-// changed, or all of it once in a while, and do not notice that somebody has removed it.
-func writers() map[string][]string {
-	return map[string][]string{
-		"kube-proxy": {"table ip kube-proxy", "table ip6 kube-proxy"},
-		"flannel":    {"table ip flannel-ipv4", "table ip6 flannel-ipv6"},
+func chainOf(f nftable.Family, table, name string) chain {
+	return chain{nftable.Table{Family: f, Name: table}, name}
+}
+
+func (c chain) rules() (int, error) { return c.table.Rules(0, c.name) }
+
+// writers are the components that keep tables of nftables, each table with the chain that it is of no use without. They write
+// what has changed, or all of it once in a while, and do not notice that somebody has removed it.
+func writers() map[string][]chain {
+	return map[string][]chain{
+		"kube-proxy": {chainOf(nftable.IP, "kube-proxy", "services"), chainOf(nftable.IP6, "kube-proxy", "services")},
+		"flannel":    {chainOf(nftable.IP, "flannel-ipv4", "postrtg"), chainOf(nftable.IP6, "flannel-ipv6", "postrtg")},
 	}
 }
 
 // Forget removes the tables of the components, of the CNI plugins and of the agent: this machine is no node any more.
 func Forget(ctx context.Context) error {
-	list, err := listTables()
+	list, err := nftable.List(0)
 	if err != nil {
 		return fmt.Errorf("cannot find the rules of pods and Services: %w", err)
 	}
@@ -53,15 +57,17 @@ func Forget(ctx context.Context) error {
 }
 
 // removal is the script that removes a node's tables out of a list.
-func removal(list []string) string {
-	tables := []string{"table ip cni_hostport", "table ip6 cni_hostport"}
-	for _, own := range writers() {
-		tables = append(tables, own...)
+func removal(list []nftable.Table) string {
+	tables := []nftable.Table{{Family: nftable.IP, Name: "cni_hostport"}, {Family: nftable.IP6, Name: "cni_hostport"}}
+	for _, chains := range writers() {
+		for _, c := range chains {
+			tables = append(tables, c.table)
+		}
 	}
 	var script strings.Builder
 	for _, table := range list {
-		if slices.Contains(tables, table) || strings.Contains(table, " kuorum-") {
-			fmt.Fprintln(&script, "delete", table)
+		if slices.Contains(tables, table) || strings.HasPrefix(table.Name, "kuorum-") {
+			fmt.Fprintln(&script, "delete table", table)
 		}
 	}
 	return script.String()
@@ -82,12 +88,10 @@ type Tables struct {
 func (t Tables) Run(ctx context.Context) {
 	tick := time.NewTicker(lookEvery)
 	defer tick.Stop()
-	seen := map[string]bool{}
+	seen := map[chain]bool{}
 	for {
-		if list, err := listTables(); err == nil {
-			t.look(ctx, list, seen)
-			t.load(ctx, list)
-		}
+		t.look(ctx, chain.rules, seen)
+		t.load(ctx)
 		if err := t.Restore(); err != nil {
 			t.Log.Warn("pods may have no DNS or no way out, will try again", "reason", err)
 		}
@@ -99,45 +103,73 @@ func (t Tables) Run(ctx context.Context) {
 	}
 }
 
-// own are the chains of the tables that no component writes, by what nft calls those.
-func (t Tables) own() map[string]string {
-	toDNS := fmt.Sprintf("policy accept; ip daddr %s meta l4proto { tcp, udp } th dport 53 dnat to %s", t.Service, t.DNS)
-	return map[string]string{
+// baseChain is one that no component writes, in nft's words.
+type baseChain struct {
+	chain
+	hook  string
+	wants []string // rules
+}
+
+func (t Tables) own() []baseChain {
+	toDNS := []string{fmt.Sprintf("ip daddr %s meta l4proto { tcp, udp } th dport 53 dnat to %s", t.Service, t.DNS)}
+	return []baseChain{
 		// These come before kube-proxy's, which refuse what is sent to a Service without endpoints.
-		"table ip kuorum-dns": fmt.Sprintf("chain prerouting { type nat hook prerouting priority -150; %[1]s; }\n"+
-			"chain output { type nat hook output priority -150; %[1]s; }", toDNS),
+		{chainOf(nftable.IP, "kuorum-dns", "prerouting"), "type nat hook prerouting priority -150", toDNS},
+		{chainOf(nftable.IP, "kuorum-dns", "output"), "type nat hook output priority -150", toDNS},
 		// The link of a pod with a hostPort has route_localnet, by which it would reach all that listens on the loopback
 		// (CVE-2020-8558). kubelet's own rule against that needs iptables.
-		"table ip kuorum-loopback": "chain input { type filter hook input priority filter; policy accept; " +
-			"ip daddr != 127.0.0.0/8 accept; iif lo accept; ct state established,related accept; ct status dnat accept; drop; }",
+		{
+			chainOf(nftable.IP, "kuorum-loopback", "input"), "type filter hook input priority filter",
+			[]string{"ip daddr != 127.0.0.0/8 accept", "iif lo accept", "ct state established,related accept", "ct status dnat accept", "drop"},
+		},
 	}
 }
 
-// load loads those of its own tables that are not there.
-func (t Tables) load(ctx context.Context, list []string) {
-	for table, chains := range t.own() {
-		if slices.Contains(list, table) {
-			continue
+// script makes the chain, in place of whatever is left of it.
+func (c baseChain) script() string {
+	var script strings.Builder
+	fmt.Fprintf(&script, "add table %[1]s\nadd chain %[1]s %[2]s { %[3]s; policy accept; }\nflush chain %[1]s %[2]s\n", c.table, c.name, c.hook)
+	for _, rule := range c.wants {
+		fmt.Fprintln(&script, "add rule", c.table, c.name, rule)
+	}
+	return script.String()
+}
+
+// load loads those of its own chains that lack a rule.
+func (t Tables) load(ctx context.Context) {
+	var script strings.Builder
+	for _, c := range t.own() {
+		if has, err := c.rules(); err != nil || has < len(c.wants) {
+			script.WriteString(c.script())
 		}
-		if err := nft(ctx, table+" {\n"+chains+"\n}\n"); err != nil && ctx.Err() == nil {
-			t.Log.Warn("cannot load rules, will try again", "table", table, "reason", err)
-		}
+	}
+	if script.Len() == 0 {
+		return
+	}
+	if err := nft(ctx, script.String()); err != nil && ctx.Err() == nil {
+		t.Log.Warn("cannot load the rules for the DNS and the loopback, will try again", "reason", err)
 	}
 }
 
-// look restarts who has lost a table. seen has the tables that have been there since their components were
+// look restarts who has lost the rules of a chain. seen has the chains that have had some since their components were
 // started.
-func (t Tables) look(ctx context.Context, list []string, seen map[string]bool) {
-	for component, tables := range writers() {
-		if slices.ContainsFunc(tables, func(table string) bool { return seen[table] && !slices.Contains(list, table) }) {
+func (t Tables) look(ctx context.Context, rules func(chain) (int, error), seen map[chain]bool) {
+	for component, chains := range writers() {
+		now := map[chain]bool{}
+		lost := false
+		for _, c := range chains {
+			if has, err := rules(c); err == nil {
+				now[c] = has > 0
+				lost = lost || seen[c] && has == 0
+			}
+		}
+		if lost {
 			t.Log.Warn("somebody has removed the rules of a component, which starts anew", "component", component)
 			if err := t.Restart(ctx, component); err != nil {
 				t.Log.Warn("cannot restart it, will try again", "component", component, "reason", err)
 				continue
 			}
 		}
-		for _, table := range tables {
-			seen[table] = slices.Contains(list, table)
-		}
+		maps.Copy(seen, now)
 	}
 }

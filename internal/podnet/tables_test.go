@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"kuorum/internal/nftable"
 )
 
 // TestTables: who has lost its rules is started anew, once, and until that has worked.
@@ -21,7 +23,7 @@ func TestTables(t *testing.T) {
 		}
 		return nil
 	}}
-	seen := map[string]bool{}
+	seen := map[chain]bool{}
 	for _, step := range []struct {
 		name, list string
 		refuses    bool
@@ -29,6 +31,7 @@ func TestTables(t *testing.T) {
 	}{
 		{"not started yet", "table inet other", false, nil},
 		{"all is there", all, false, nil},
+		{"the kernel does not tell", "", false, nil},
 		{"one has gone", "table ip kube-proxy", true, []string{"flannel"}},
 		{"it was not restarted", "table ip kube-proxy", false, []string{"flannel"}},
 		{"it starts", "table ip kube-proxy", false, nil},
@@ -36,10 +39,18 @@ func TestTables(t *testing.T) {
 		{"with IPv6", all + "\ntable ip6 kube-proxy", false, nil},
 		{"that has gone", all, false, []string{"kube-proxy"}},
 		{"it never comes back", all, false, nil},
-		{"none but one of a longer name", "table ip kube-proxy-other", false, []string{"flannel", "kube-proxy"}},
+		{"all have gone", "table inet other", false, []string{"flannel", "kube-proxy"}},
 	} {
 		restarted, refuses = nil, step.refuses
-		tables.look(t.Context(), strings.Split(step.list, "\n"), seen)
+		tables.look(t.Context(), func(c chain) (int, error) {
+			switch {
+			case step.list == "":
+				return 0, errors.New("no buffer space available")
+			case slices.Contains(strings.Split(step.list, "\n"), "table "+c.table.String()):
+				return 1, nil
+			}
+			return 0, nil
+		}, seen)
 		if slices.Sort(restarted); !slices.Equal(restarted, step.want) {
 			t.Errorf("%s: %v were restarted, want %v", step.name, restarted, step.want)
 		}
@@ -47,9 +58,13 @@ func TestTables(t *testing.T) {
 }
 
 func TestRemoval(t *testing.T) {
-	const list = "table ip kube-proxy\ntable ip6 flannel-ipv6\ntable inet kuorum-policy\ntable inet filter\ntable ip kube-proxy-other\ntable ip cni_hostport"
+	var list []nftable.Table
+	for _, table := range []string{"ip kube-proxy", "ip6 flannel-ipv6", "inet kuorum-policy", "inet filter", "ip kube-proxy-other", "ip cni_hostport"} {
+		family, name, _ := strings.Cut(table, " ")
+		list = append(list, nftable.Table{Family: nftable.Family(family), Name: name})
+	}
 	const want = "delete table ip kube-proxy\ndelete table ip6 flannel-ipv6\ndelete table inet kuorum-policy\ndelete table ip cni_hostport\n"
-	if got := removal(strings.Split(list, "\n")); got != want {
+	if got := removal(list); got != want {
 		t.Errorf("the script is\n%swant\n%s", got, want)
 	}
 	if got := removal(nil); got != "" {

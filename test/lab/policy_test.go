@@ -98,8 +98,10 @@ func TestNetworkPolicies(t *testing.T) {
 		}
 	})
 	t.Run("rules that somebody has removed", func(t *testing.T) {
-		for node, how := range map[string]string{"cp1": "delete", "cp2": "flush", "cp3": "delete"} {
-			l.on(t, node, "nft", how, "table", "inet", "kuorum-policy")
+		for node, how := range map[string]string{
+			"cp1": "delete table inet kuorum-policy", "cp2": "flush chain inet kuorum-policy ingress", "cp3": "flush map inet kuorum-policy ingress-pods",
+		} {
+			l.on(t, node, "nft", how)
 		}
 		expect("after the rules had gone", "stranger", "")
 	})

@@ -139,11 +139,14 @@ func TestPodNetworkHeals(t *testing.T) {
 	}
 	near, _ := on("cp2")
 	far, address := on("cp1")
+	const chains = "list chain ip kube-proxy services; list chain ip6 kube-proxy services; list chain ip flannel-ipv4 postrtg; list table ip kuorum-dns; list table ip kuorum-loopback"
+	rules := l.on(t, "cp2", "nft", chains)
 	for _, damage := range []string{
 		"ip link delete flannel.1",
 		"ip route flush dev flannel.1 proto boot",
 		"ip neighbour flush dev flannel.1 nud permanent",
 		"nft flush ruleset",
+		"nft flush table ip kube-proxy; flush table ip flannel-ipv4; flush chain ip kuorum-dns output; flush table ip kuorum-loopback",
 		"rm /etc/cni/net.d/00-kuorum.conflist",
 		"ip address delete 169.254.20.10/32 dev lo",
 		"sysctl -w net.ipv4.ip_forward=0",
@@ -158,9 +161,12 @@ func TestPodNetworkHeals(t *testing.T) {
 					}
 				}
 				// Nothing is left to be mended, also where packets find another way.
-				links := l.on(t, "cp2", "sh", "-c", "ip route show dev flannel.1 | grep -c via; ip neighbour show dev flannel.1 nud permanent | wc -l; nft list tables | grep -c 'flannel-ipv4\\|kube-proxy\\|kuorum-dns\\|kuorum-loopback'; ls /etc/cni/net.d; ip -o address show dev lo | grep -c 169.254.20.10; cat /proc/sys/net/ipv4/ip_forward")
-				if got, want := strings.Fields(links), []string{"2", "2", "5", "00-kuorum.conflist", "1", "1"}; !slices.Equal(got, want) {
-					return fmt.Errorf("routes, neighbours, tables, the CNI configuration, the DNS address and forwarding are %v, want %v", got, want)
+				links := l.on(t, "cp2", "sh", "-c", "ip route show dev flannel.1 | grep -c via; ip neighbour show dev flannel.1 nud permanent | wc -l; ls /etc/cni/net.d; ip -o address show dev lo | grep -c 169.254.20.10; cat /proc/sys/net/ipv4/ip_forward")
+				if got, want := strings.Fields(links), []string{"2", "2", "00-kuorum.conflist", "1", "1"}; !slices.Equal(got, want) {
+					return fmt.Errorf("routes, neighbours, the CNI configuration, the DNS address and forwarding are %v, want %v", got, want)
+				}
+				if r := try(t, "-c", l.name, "lab", "console", "cp2", "--", "nft", chains); r.out != rules {
+					return fmt.Errorf("the rules are\n%s%s\nand were\n%s", r.out, r.talk, rules)
 				}
 				return nil
 			})
