@@ -15,7 +15,7 @@ import (
 // another name: a router stays where it began.
 var errMoved = errors.New("it is on another link")
 
-// shared is a Holder for two goroutines: what one has given up the other, which was late, does not take again.
+// shared is a Holder for several goroutines: what one has given up another, which was late, neither takes nor announces.
 type shared struct {
 	Holder
 	turn chan struct{} // has room for the one that takes or gives up
@@ -38,13 +38,13 @@ func (s *shared) GiveUp() error {
 	return s.Holder.GiveUp()
 }
 
-// TakeAgain is Take unless the addresses have been given up.
-func (s *shared) TakeAgain() error {
+// again takes or announces the addresses, unless they have been given up. It waits as Take does.
+func (s *shared) again(do func(Holder) error) error {
 	defer s.begin()()
 	if !s.held {
 		return nil
 	}
-	return s.Holder.Take()
+	return do(s.Holder)
 }
 
 func (s *shared) begin() (end func()) {

@@ -57,6 +57,7 @@ type Runner struct {
 	told     time.Time   // when they were, or the first time of several
 	retry    time.Time   // when the addresses will be given up again, since it failed; or zero
 	renew    time.Time   // when they will be taken again, in case somebody has removed them; or zero
+	gone     error       // the wire's link is, and Run ends soon
 	status   Status
 }
 
@@ -194,7 +195,7 @@ func (r *Runner) tick(packets <-chan Packet) {
 		due := func(at time.Time) bool { return !at.IsZero() && !now.Before(at) }
 		if len(r.announce) > 0 && due(r.announce[0]) {
 			r.announce = r.announce[1:]
-			r.note(r.holder.Announce())
+			go r.announceAgain()
 		}
 		if due(r.retry) {
 			r.giveUp()
@@ -229,7 +230,7 @@ func (r *Runner) do(actions []action) {
 		case actSend:
 			r.send(a)
 		case actTake:
-			if lost := r.taken(Backup, r.holder.Take()); lost != nil {
+			if lost := r.taken(Backup, r.take()); lost != nil {
 				r.do(lost)
 				return
 			}
@@ -266,6 +267,7 @@ func (r *Runner) send(a action) {
 		}
 		r.note(err)
 		if errors.Is(err, errLinkGone) {
+			r.gone = err
 			r.breaks(err)
 		}
 	}
@@ -289,8 +291,25 @@ func (r *Runner) repeat() {
 // administrator) may remove addresses that it does not know. The router speaks on
 // meanwhile: a kernel that sets up the links of many pods makes others wait for seconds.
 func (r *Runner) takeAgain() {
-	err := r.holder.TakeAgain()
+	err := r.holder.again(Holder.Take)
 	r.command(func(time.Time) []action { return r.taken(Active, err) })
+}
+
+// announceAgain waits for that kernel too: it has to ask for the link.
+func (r *Runner) announceAgain() {
+	err := r.holder.again(Holder.Announce)
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.note(err)
+}
+
+// take refuses once the wire's link is gone: the silence was that, and nobody has heard this router either. The
+// Holder would find a new link of the same name.
+func (r *Runner) take() error {
+	if r.gone != nil {
+		return r.gone
+	}
+	return r.holder.Take()
 }
 
 // taken is what follows when the addresses were to be taken, by a router that was active before, or not. If that took

@@ -95,6 +95,7 @@ type hand struct {
 	announcedAfterwards bool          // while it was
 	slow                time.Duration // what Take takes
 	parting             time.Duration // what GiveUp takes
+	telling             time.Duration // what Announce takes
 }
 
 func (h *hand) Take() error {
@@ -125,6 +126,10 @@ func (h *hand) GiveUp() error {
 }
 
 func (h *hand) Announce() error {
+	h.mu.Lock()
+	telling := h.telling
+	h.mu.Unlock()
+	<-time.After(telling)
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.announced = append(h.announced, time.Since(h.start))
@@ -312,6 +317,19 @@ func TestBusyKernel(t *testing.T) {
 		p.after(time.Second, 0)
 		p.hands[0].lose()
 		p.after(time.Second, 0)
+	})
+}
+
+// TestSlowReminder: to tell the neighbours it has to ask that kernel for its link.
+func TestSlowReminder(t *testing.T) {
+	bubble(t, 2, nil, func(p *party) {
+		p.after(2*time.Second, 0)
+		p.hands[0].mu.Lock()
+		p.hands[0].telling = 6 * time.Second
+		p.hands[0].mu.Unlock()
+		for range 30 {
+			p.after(time.Second, 0)
+		}
 	})
 }
 
@@ -583,6 +601,27 @@ func TestLinkGone(t *testing.T) {
 		p.after(time.Second, 1)
 		p.cancels[1]()
 		if err := <-p.ends[1]; err != nil {
+			t.Error(err)
+		}
+	})
+}
+
+// TestLinkOfABackupGone: it hears nobody, and nobody hears it, but the addresses could be put on a new link of that name.
+func TestLinkOfABackupGone(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := newParty(t, 2, nil)
+		p.after(time.Second, 0)
+		p.hub.mu.Lock()
+		p.wires[1].gone, p.wires[1].cut = true, true
+		p.hub.mu.Unlock()
+		if err := <-p.ends[1]; !errors.Is(err, errLinkGone) {
+			t.Errorf("it ends with %v", err)
+		}
+		if told := p.hands[1].announced; len(told) > 0 {
+			t.Errorf("it has led the neighbours away from the active router after %v", told)
+		}
+		p.cancels[0]()
+		if err := <-p.ends[0]; err != nil {
 			t.Error(err)
 		}
 	})
