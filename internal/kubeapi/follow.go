@@ -59,11 +59,12 @@ func (c *Client) Follow(ctx context.Context, path string, heed func(Event)) {
 	for failures := 0; ctx.Err() == nil; {
 		err := f.once(ctx)
 		failures++
+		f.unheard++
 		if err == nil {
-			failures = 0
+			failures, f.unheard = 0, 0
 		}
 		// A single one is no news: connections end when an API server does.
-		if failures == 2 && ctx.Err() == nil {
+		if f.unheard == 2 && ctx.Err() == nil {
 			heed(Event{Kind: Failed, Err: fmt.Errorf("cannot follow %s: %w", path, err)})
 		}
 		select {
@@ -78,6 +79,7 @@ type follower struct {
 	path    string
 	heed    func(Event)
 	version string // what it has told so far; empty: it must list
+	unheard int    // failures since it was Synced, however briefly
 }
 
 // with is the path with the parameters of a request.
@@ -174,6 +176,7 @@ func (f *follower) watch(ctx context.Context) error {
 	}
 	defer body.Close()
 	silence.Reset(watchFor + f.http.Timeout)
+	f.unheard = 0
 	f.heed(Event{Kind: Synced})
 	began := time.Now()
 	if err := f.changes(body); time.Since(began) < calm {

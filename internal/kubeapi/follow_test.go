@@ -182,6 +182,11 @@ func TestFollow(t *testing.T) {
 			"begun, failed 503 Service Unavailable: no, synced, failed 503 Service Unavailable: not again",
 			"0s list 500, 0s watch 7, 100ms watch 7, 300ms watch 7, 700ms watch 7, 1m0.75s watch 7, 1m0.85s watch 7, 1m1.05s watch 7",
 		},
+		"an outage that goes on after a short watch is told again": {
+			[]http.HandlerFunc{list("7"), refuses(503, "no"), refuses(503, "no"), says(`{"type":"ERROR","object":` + tooOld + `}`), refuses(503, "not yet"), list("9")},
+			"begun, failed 503 Service Unavailable: no, synced, begun, failed 503 Service Unavailable: not yet, begun",
+			"0s list 500, 0s watch 7, 100ms watch 7, 300ms watch 7, 700ms list 500, 1.5s list 500, 1.5s watch 9",
+		},
 		"no list": {
 			[]http.HandlerFunc{says(`["a"]`), says(`{}`), says("ok"), list("7")},
 			"begun, begun, failed the answer is no list, begun, begun", "0s list 500, 100ms list 500, 300ms list 500, 700ms list 500, 700ms watch 7",
