@@ -14,19 +14,15 @@ import (
 // immediately at the next space.
 var word = regexp.MustCompile(`"(?:\\[\s\S]|[^"\\])*"?|#[^\n]*|[^\s\v\x{85}\p{Z}"#][^\s\v\x{85}\p{Z}#]*(?:#[^\s\v\x{85}\p{Z}]*)?`)
 
-// files are what CoreDNS is to import for the data of the ConfigMap. It refuses what a trial at
-// another address would not show: a server that asks itself without end.
+// files are what CoreDNS is to import for the data of the ConfigMap.
 func files(data map[string]string, own []string) (map[string]string, error) {
+	if err := loops(data, own); err != nil {
+		return nil, err
+	}
 	all := map[string]string{}
 	for name, text := range data {
 		if !imported.MatchString(name) {
 			continue
-		}
-		whole := text + named(text)
-		for _, address := range own {
-			if regexp.MustCompile(`\b` + regexp.QuoteMeta(address) + `\b`).MatchString(whole) {
-				return nil, fmt.Errorf("%s: %s is the DNS server that this is for: it would ask itself", name, address)
-			}
 		}
 		placed, err := place(text)
 		if err != nil {
@@ -38,6 +34,23 @@ func files(data map[string]string, own []string) (map[string]string, error) {
 		all[name] = placed
 	}
 	return all, nil
+}
+
+// loops is the refusal that a trial at another address would not come to: of a server that asks itself without end. A zone
+// may become that with a change of the files that it names.
+func loops(zones map[string]string, own []string) error {
+	for name, text := range zones {
+		if !imported.MatchString(name) {
+			continue
+		}
+		whole := text + named(text)
+		for _, address := range own {
+			if regexp.MustCompile(`\b` + regexp.QuoteMeta(address) + `\b`).MatchString(whole) {
+				return refusal(fmt.Sprintf("%s: %s is the DNS server that this is for: it would ask itself", name, address))
+			}
+		}
+	}
+	return nil
 }
 
 // named is what the files of this machine say that text names: a zone may forward to whom

@@ -172,7 +172,7 @@ func (k *Keeper) relieve(ctx context.Context) error {
 	if err != nil || len(have) == 0 || k.Ready(ctx) == nil {
 		return err
 	}
-	why, refused := errors.AsType[refusal](k.try(ctx, have))
+	why, refused := errors.AsType[refusal](cmp.Or(loops(have, k.Own), k.try(ctx, have)))
 	if !refused || k.try(ctx, nil) != nil { // without them it would have none either
 		return nil
 	}

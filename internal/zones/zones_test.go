@@ -255,6 +255,22 @@ func TestZonesThatKeepDNSDown(t *testing.T) {
 	}
 	install(good)
 	expect("when CoreDNS is down for another reason", 1)
+
+	resolv := filepath.Join(t.TempDir(), "resolv.conf")
+	for _, step := range []struct {
+		nameserver string
+		left       int
+	}{{"192.0.2.1", 1}, {own, 0}} {
+		if err := os.WriteFile(resolv, []byte("nameserver "+step.nameserver+"\n"), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		forwarding, err := place("a.test:" + port + " {\n    forward . " + resolv + "\n}\n")
+		if err != nil {
+			t.Fatal(err)
+		}
+		install(forwarding)
+		expect("when a file that a zone forwards by has "+step.nameserver, step.left)
+	}
 }
 
 // TestTroublesAreNoRefusal: a machine with a trouble of its own keeps its zones, since without the API nobody would bring
