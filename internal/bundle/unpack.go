@@ -16,7 +16,6 @@ import (
 	"strings"
 	"sync"
 	"syscall"
-	"time"
 
 	"golang.org/x/sync/errgroup"
 
@@ -28,7 +27,6 @@ const (
 	lockName   = ".lock"
 	workPrefix = ".unpack-"
 	dirDigits  = 16 // of the digest, in the name of the directory
-	lockPoll   = 20 * time.Millisecond
 )
 
 // Dir is where Unpack puts the bundle below root.
@@ -197,19 +195,11 @@ func remove(root string, match func(name string) bool) error {
 }
 
 func lockRoot(ctx context.Context, root string) (io.Closer, error) {
-	tick := time.NewTicker(lockPoll)
-	defer tick.Stop()
-	for {
-		lock, err := host.LockExclusive(filepath.Join(root, lockName))
-		if !errors.Is(err, host.ErrLocked) {
-			return lock, err
-		}
-		select {
-		case <-ctx.Done():
-			return nil, fmt.Errorf("cannot wait for another unpack in %s: %w", root, context.Cause(ctx))
-		case <-tick.C:
-		}
+	lock, err := host.AwaitLock(ctx, filepath.Join(root, lockName))
+	if errors.Is(err, host.ErrLocked) {
+		return nil, fmt.Errorf("cannot wait for another unpack in %s: %w", root, context.Cause(ctx))
 	}
+	return lock, err
 }
 
 func checkSpace(root string, needed int64) error {

@@ -2,16 +2,20 @@ package cli
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"io"
 	"os"
 	"os/signal"
 	"sync"
 	"syscall"
+	"time"
 
 	"github.com/spf13/cobra"
 
 	"kuorum/internal/addresspool"
 	"kuorum/internal/cluster"
+	"kuorum/internal/component"
 	"kuorum/internal/endpoint"
 	"kuorum/internal/host"
 	"kuorum/internal/lab"
@@ -46,6 +50,11 @@ func (a *app) agent(ctx context.Context, options node.Options) error {
 	leave := make(chan os.Signal, 1)
 	signal.Notify(leave, syscall.SIGUSR1)
 	defer signal.Stop(leave)
+	lock, err := onlyAgent(context.WithoutCancel(ctx))
+	if err != nil {
+		return err
+	}
+	defer func() { _ = lock.Close() }() // the end of the process releases it anyway
 	running, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
 	go func() {
@@ -62,6 +71,18 @@ func (a *app) agent(ctx context.Context, options node.Options) error {
 	}
 	options.Version, options.Kuorum, options.Log, options.Stop = release, exe, a.logger(), ctx.Done()
 	return node.Run(running, options)
+}
+
+// onlyAgent comes before anything is touched: a second one would replace the links and sockets of the first before it found its
+// components taken. A predecessor that was killed takes a moment to vanish.
+func onlyAgent(ctx context.Context) (io.Closer, error) {
+	limited, cancel := context.WithTimeout(ctx, 2*time.Second)
+	defer cancel()
+	lock, err := host.AwaitLock(limited, component.RunDir+"/node.lock")
+	if errors.Is(err, host.ErrLocked) {
+		return nil, &cluster.Problem{What: "an agent runs on this machine already", Do: "kuorum status tells how it is", Exit: cluster.ExitRefused}
+	}
+	return lock, err
 }
 
 func (a *app) endpointCommand() *cobra.Command {

@@ -1,6 +1,7 @@
 package supervise
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/json"
@@ -90,23 +91,13 @@ func (s *Supervisor) open(ctx context.Context) (release func() error, err error)
 
 // lock waits a little for a predecessor that is just ending.
 func (s *Supervisor) lock(ctx context.Context) (io.Closer, error) {
-	patience := time.NewTimer(lockPatience)
-	defer patience.Stop()
-	tick := time.NewTicker(lockPatience / 100)
-	defer tick.Stop()
-	for {
-		lock, err := host.LockExclusive(filepath.Join(s.dir, lockName))
-		if !errors.Is(err, host.ErrLocked) {
-			return lock, err
-		}
-		select {
-		case <-tick.C:
-		case <-patience.C:
-			return nil, fmt.Errorf("cannot supervise components: another agent does so already; stop it first: %w", err)
-		case <-ctx.Done():
-			return nil, context.Cause(ctx)
-		}
+	limited, cancel := context.WithTimeout(ctx, lockPatience)
+	defer cancel()
+	lock, err := host.AwaitLock(limited, filepath.Join(s.dir, lockName))
+	if errors.Is(err, host.ErrLocked) {
+		return nil, cmp.Or(context.Cause(ctx), fmt.Errorf("cannot supervise components: another agent does so already; stop it first: %w", host.ErrLocked))
 	}
+	return lock, err
 }
 
 // adoptAll reads every record. What belongs to a unit is adopted at once, so

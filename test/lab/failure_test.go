@@ -111,6 +111,23 @@ func TestAgentDiesAlone(t *testing.T) {
 	l.awaitReady(t)
 }
 
+// TestSecondAgentTouchesNothing: somebody has copied the agent's command line from ps. New pods find the first one by its socket.
+func TestSecondAgentTouchesNothing(t *testing.T) {
+	l := threeServers(t)
+	look := []string{"stat", "--format=%i %N", "/run/kuorum/pods.sock", "/run/kuorum/bundle"}
+	before := l.on(t, "cp3", look...)
+	_, line, _ := strings.Cut(l.on(t, "cp3", "pgrep", "-a", "-f", "kuorum agent"), " ")
+	for _, argv := range [][]string{strings.Fields(line), {"kuorum", "agent"}} {
+		r := try(t, append([]string{"-c", l.name, "lab", "console", "cp3", "--"}, argv...)...)
+		if r.code == 0 || !strings.Contains(r.talk, "an agent runs on this machine already") {
+			t.Errorf("%s ends with %d: %s", argv, r.code, r.talk)
+		}
+		if after := l.on(t, "cp3", look...); after != before {
+			t.Fatalf("after %s there is\n%sand was\n%s", argv, after, before)
+		}
+	}
+}
+
 // TestAnyServerMayLosePower cuts the power of each server in turn under
 // writes: they go on at the same address, and none that was acknowledged is
 // lost. The limit is what etcd's default timers and a busy machine allow.
