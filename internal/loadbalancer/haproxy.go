@@ -40,6 +40,8 @@ defaults
 
 frontend kubernetes-api
     bind %[2]s
+    # The rest is for the health check: a balancer that is full must not lose the address.
+    maxconn 7900
     log global
     # What fails is logged, and what goes well is not.
     option tcplog

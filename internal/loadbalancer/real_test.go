@@ -25,6 +25,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -176,6 +177,7 @@ func startHAProxy(t *testing.T, p Plan) string {
 	health := freePort(t).String()
 	// Somebody else may have the port of this machine.
 	text := strings.ReplaceAll(render(t, p, HAProxy), fmt.Sprintf("127.0.0.1:%d", HealthPort), health)
+	text = regexp.MustCompile(`(maxconn \d+)00\n`).ReplaceAllString(text, "$1\n") // a hundredth, so that a test can fill it
 	file := filepath.Join(t.TempDir(), "haproxy.cfg")
 	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 		t.Fatal(err)
@@ -215,7 +217,8 @@ func health(t *testing.T, url string) int {
 	if err != nil {
 		t.Fatal(err)
 	}
-	answer, err := http.DefaultClient.Do(request)
+	request.Close = true // as curl, which keepalived starts each time
+	answer, err := (&http.Client{Timeout: 2 * time.Second}).Do(request)
 	if err != nil {
 		return 0
 	}
@@ -296,6 +299,27 @@ func TestRealHAProxyLosesServers(t *testing.T) {
 	until(t, "HAProxy tells that it reaches nobody", func() bool { return health(t, url) == http.StatusServiceUnavailable })
 	one.unready.Store(false)
 	until(t, "HAProxy is well again", func() bool { return health(t, url) == http.StatusOK })
+}
+
+// TestRealFullHAProxyIsWell: else the virtual IP would leave it, and its clients fill the next one.
+func TestRealFullHAProxyIsWell(t *testing.T) {
+	ours := newAuthority(t)
+	p := Plan{Cluster: "test", Servers: []Server{newAPIServer(t, "one", ours, APIName).Server}, Listen: freePort(t), CA: ours.file, Check: time.Second}
+	url := startHAProxy(t, p)
+	until(t, "HAProxy is well", func() bool { return health(t, url) == http.StatusOK })
+	served := 0
+	for ; ; served++ {
+		limited, cancel := context.WithTimeout(t.Context(), time.Second)
+		c, err := dial(limited, p.Listen)
+		cancel()
+		if err != nil {
+			break
+		}
+		t.Cleanup(func() { _ = c.conn.Close() })
+	}
+	if got := health(t, url); got != http.StatusOK || served < 75 {
+		t.Errorf("with %d clients of 80 it says %d", served, got)
+	}
 }
 
 func counts(clients map[string][]*client) map[string]int {
