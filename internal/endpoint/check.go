@@ -62,6 +62,9 @@ func (s *session) open(ctx context.Context) (verdict, error) {
 	cfg, err := s.cfg.clientTLS()
 	if err != nil {
 		closeAll(raw)
+		if shortage(err) {
+			return unasked, err
+		}
 		return unready, err
 	}
 	cfg.NextProtos = []string{http2.NextProtoTLS}

@@ -2,8 +2,10 @@ package endpoint
 
 import (
 	"context"
+	"errors"
 	"net"
 	"net/http"
+	"os"
 	"strings"
 	"sync/atomic"
 	"syscall"
@@ -91,6 +93,34 @@ func TestProbeKeepsItsConnection(t *testing.T) {
 	}
 	if n := s.accepted.Load(); n != 1 {
 		t.Errorf("six checks took %d connections, want 1", n)
+	}
+}
+
+// TestLastDescriptor: the connection has taken it, and there is none to read the certificates with. That says nothing of the backend.
+func TestLastDescriptor(t *testing.T) {
+	a := newAuthority(t)
+	mute, err := (&net.ListenConfig{}).Listen(t.Context(), "tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = mute.Close() }()
+	s := newSession(testConfig(a).withDefaults(), mute.Addr().String())
+	var before syscall.Rlimit
+	free, err := syscall.Open(os.DevNull, syscall.O_RDONLY, 0)
+	if err := errors.Join(err, syscall.Close(free), syscall.Getrlimit(syscall.RLIMIT_NOFILE, &before)); err != nil {
+		t.Fatal(err)
+	}
+	limited, cancel := context.WithTimeout(t.Context(), time.Second) // if another one is closed meanwhile
+	defer cancel()
+	if err := syscall.Setrlimit(syscall.RLIMIT_NOFILE, &syscall.Rlimit{Cur: uint64(free) + 1, Max: before.Max}); err != nil {
+		t.Fatal(err)
+	}
+	v, why := s.open(limited)
+	if err := syscall.Setrlimit(syscall.RLIMIT_NOFILE, &before); err != nil {
+		t.Fatal(err)
+	}
+	if v == unready {
+		t.Errorf("the backend counts as not ready: %v", why)
 	}
 }
 
