@@ -365,11 +365,13 @@ func (a *Agent) rewrite(c component.Component) error {
 }
 
 // loadWritten has programs that run already read what was written before there was a
-// supervisor.
+// supervisor. One whose new files were refused has no digest: it must not count as having read them.
 func (a *Agent) loadWritten() error {
 	var errs []error
-	for name, digest := range a.loaded {
-		errs = append(errs, a.supervisor.Reload(name, digest))
+	for _, c := range a.components {
+		if c.Reload.Signal != 0 {
+			errs = append(errs, a.supervisor.Reload(c.Name, a.loaded[c.Name]))
+		}
 	}
 	return errors.Join(errs...)
 }

@@ -304,3 +304,50 @@ func TestUnaware(t *testing.T) {
 		t.Errorf("got %v, want cp1 named", err)
 	}
 }
+
+// TestFileThatIsTakenLater: a program that has begun with its old file, since the new one could not be judged then, reads that.
+func TestFileThatIsTakenLater(t *testing.T) {
+	dir := t.TempDir()
+	file, read, good := filepath.Join(dir, "file"), filepath.Join(dir, "read"), filepath.Join(dir, "good")
+	c := component.Component{
+		Name: "haproxy", Path: "/bin/sh", Args: []string{"-c", `reads() { /bin/cp "$0" "$1"; }; trap 'reads "$1"' HUP; reads "$1"; while :; do /bin/sleep 0.05; done`, file, read},
+		Files:  []component.File{{Path: file, Data: []byte("new"), Mode: 0o600, Reload: true}},
+		Reload: component.Reload{Signal: syscall.SIGHUP, Check: []string{"/bin/sh", "-c", "test -e " + good}},
+	}
+	a := &Agent{options: Options{Log: slog.New(slog.DiscardHandler)}, components: []component.Component{c}, loaded: map[string]string{}}
+	err := errors.Join(os.WriteFile(file, []byte("old"), 0o600), a.rewrite(c))
+	if err != nil {
+		t.Fatal(err)
+	}
+	list := processes(component.Machine{}, a.components)
+	list[0].Log = filepath.Join(dir, "log")
+	if a.supervisor, err = supervise.New(t.TempDir(), a.options.Log, list); err != nil {
+		t.Fatal(err)
+	}
+	if err := a.loadWritten(); err != nil {
+		t.Fatal(err)
+	}
+	ran := make(chan error, 1)
+	go func() { ran <- a.supervisor.Run(t.Context()) }()
+	t.Cleanup(func() {
+		if err := errors.Join(<-ran, a.supervisor.Stop(context.WithoutCancel(t.Context()))); err != nil {
+			t.Error(err)
+		}
+	})
+	reads := func(want string) {
+		t.Helper()
+		tick := time.NewTicker(10 * time.Millisecond)
+		defer tick.Stop()
+		for begun := time.Now(); time.Since(begun) < 15*time.Second; <-tick.C {
+			if has, _ := os.ReadFile(read); string(has) == want {
+				return
+			}
+		}
+		t.Fatalf("it has not read the %s file", want)
+	}
+	reads("old")
+	if err := errors.Join(os.WriteFile(good, nil, 0o600), a.rewrite(c)); err != nil {
+		t.Fatal(err)
+	}
+	reads("new")
+}

@@ -290,7 +290,7 @@ func secondAddress(spec *cluster.Spec, role cluster.Role) (string, error) {
 	return own.String(), nil
 }
 
-// watchPlace makes the agent anew when its node's address comes or goes, or one of IPv6 comes. It
+// watchPlace makes the agent anew when its node's address comes or goes, one of IPv6 comes, or a balancer's is on another link. It
 // changes nothing else by itself: that another address is the node's now is for
 // a person to say.
 func (a *Agent) watchPlace(ctx context.Context) {
@@ -308,8 +308,10 @@ func (a *Agent) watchPlace(ctx context.Context) {
 		}
 		now := findPlace(a.machine.Spec, a.machine.Node.Address, have)
 		second, err := secondAddress(a.machine.Spec, a.machine.Node.Role)
+		link := linkOf(a.machine.Node)
 		switch {
 		case err == nil && second != "" && second != a.machine.IPv6:
+		case link != noLink && link != a.machine.Link:
 		case now.same(a.place):
 			missed = 0
 			continue
@@ -317,7 +319,7 @@ func (a *Agent) watchPlace(ctx context.Context) {
 			missed++
 			continue
 		}
-		a.options.Log.Warn("the addresses of this machine have changed", "astray", now.astray, "addresses", now.addresses, "ipv6", second)
+		a.options.Log.Warn("the addresses of this machine have changed", "astray", now.astray, "addresses", now.addresses, "ipv6", second, "link", link)
 		a.readAgain()
 		return
 	}

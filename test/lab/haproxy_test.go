@@ -41,6 +41,20 @@ func TestHAProxyEndpoint(t *testing.T) {
 		}
 		l.calm(t)
 	})
+	t.Run("an address on another link", l.balancerFollowsItsLink)
+}
+
+// balancerFollowsItsLink: as when a bond or a bridge takes the place of a link, and the address is the same.
+func (l *lab) balancerFollowsItsLink(t *testing.T) {
+	heir := otherBalancer(l.holder(t, balancers()...))
+	l.on(t, heir, "sh", "-c", "ip link set eth0 down && ip link set eth0 name lan0 up")
+	patiently(t, 20*time.Second, func() error {
+		r := try(t, "-c", l.name, "leader", "move", "vip", heir)
+		if has := l.on(t, heir, "ip", "-o", "-4", "address", "show", "dev", "lan0"); r.code != 0 || !strings.Contains(has, "198.18.0.254/") {
+			return fmt.Errorf("a move ends with %d: %s, and the link has\n%s", r.code, r.talk, has)
+		}
+		return l.ask(t, "cp1")
+	})
 }
 
 // balancers are the machines of that lab which hold the address.
