@@ -238,6 +238,7 @@ func (v *validator) foreignEndpoint(text string) {
 		if a.IsLoopback() || a.IsUnspecified() || a.IsMulticast() || a.Zone() != "" {
 			v.refuse(path, "%s is not the address of another machine", quote(host))
 		}
+		v.outside(path, host)
 		return
 	}
 	if len(content.IsDNS1123Subdomain(host)) > 0 {

@@ -3,6 +3,7 @@ package cluster
 import (
 	"fmt"
 	"net/netip"
+	"net/url"
 	"strings"
 )
 
@@ -138,6 +139,11 @@ func (v *validator) network() {
 	if n.DualStack() {
 		v.ipv6(n)
 	}
+	for i, text := range v.spec.Spec.Etcd.External.Endpoints {
+		if u, err := url.Parse(text); err == nil {
+			v.outside(item("spec.etcd.external.endpoints", i), u.Hostname())
+		}
+	}
 }
 
 // ipv6 checks the second ranges. A part of pods with 2^64 addresses is large enough for any node.
@@ -177,6 +183,17 @@ func (v *validator) apart(ranges []*ipRange) {
 			if other.prefix.IsValid() && r.prefix.Overlaps(other.prefix) {
 				v.clash([]string{r.path, other.path}, "%s overlaps %s, which is %s", r.prefix, other.prefix, other.path)
 			}
+		}
+	}
+}
+
+// outside checks that a host of somebody else's, if it is an address, is not one that nodes take for a pod's or a Service's.
+func (v *validator) outside(path, host string) {
+	a, _ := netip.ParseAddr(host) // the zero Addr is in no range
+	n := v.spec.Spec.Network
+	for _, r := range []struct{ name, text string }{{"pods", n.Pods}, {"services", n.Services}, {"ipv6.pods", n.IPv6.Pods}, {"ipv6.services", n.IPv6.Services}} {
+		if p, err := netip.ParsePrefix(r.text); err == nil && p.Contains(a.Unmap()) {
+			v.clash([]string{path, "spec.network." + r.name}, "%s is in %s, which is spec.network.%s: nodes would not reach it; use another range there", a, p, r.name)
 		}
 	}
 }
@@ -323,7 +340,7 @@ func ipv6Range(text string) (netip.Prefix, string) {
 		return netip.Prefix{}, quote(text) + " is IPv4: use an IPv6 range here"
 	}
 	p, wrong := anyRange(text, "fd00:10::/56", 64)
-	if a := p.Addr(); wrong == "" && !a.IsPrivate() && !netip.MustParsePrefix("2000::/3").Contains(a) {
+	if a := p.Addr(); wrong == "" && !netip.MustParsePrefix("fc00::/7").Contains(a) && !netip.MustParsePrefix("2000::/3").Contains(a) {
 		return p, fmt.Sprintf("%s is not for machines: use a part of fc00::/7 or 2000::/3", p)
 	}
 	return p, wrong
