@@ -217,7 +217,7 @@ func (a *app) watchLeaders(ctx context.Context, t target) error {
 	tick := time.NewTicker(waitEvery)
 	defer tick.Stop()
 	var before []lead
-	for {
+	for told := false; ; { // that nobody answers
 		_, s, err := answers(ctx, t)
 		if ctx.Err() != nil {
 			return nil //nolint:nilerr // ^C ends it well
@@ -228,10 +228,11 @@ func (a *app) watchLeaders(ctx context.Context, t target) error {
 				fmt.Fprintln(a.process.Out, s.Time.UTC().Format(time.TimeOnly), line)
 			}
 			before = now
-		} else if before != nil {
+		} else if !told {
 			fmt.Fprintln(a.process.Out, time.Now().UTC().Format(time.TimeOnly), err)
 			before = nil
 		}
+		told = err != nil
 		select {
 		case <-ctx.Done():
 			return nil
@@ -249,9 +250,18 @@ func leadChanges(before, now []lead) []string {
 			lines = append(lines, fmt.Sprintf("%s: %s, term %d", l.What, leaderText(l), l.Term))
 		case before[i].Leader != l.Leader:
 			lines = append(lines, fmt.Sprintf("%s: %s -> %s, term %d", l.What, leaderText(before[i]), leaderText(l), l.Term))
-		case before[i].Term != l.Term && before[i].Term != 0:
+		case ledAnew(before[i], l):
 			lines = append(lines, fmt.Sprintf("%s: %s again, term %d", l.What, leaderText(l), l.Term))
 		}
 	}
 	return lines
+}
+
+// ledAnew tells whether one and the same leader has lost the lead in between. What is counted for the virtual IP depends on who
+// answers.
+func ledAnew(before, now lead) bool {
+	if now.What == lease.VIP {
+		return !before.Since.IsZero() && now.Since.After(before.Since)
+	}
+	return now.Leader != "" && now.Term > before.Term
 }

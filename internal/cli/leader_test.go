@@ -81,6 +81,9 @@ func TestLeads(t *testing.T) {
 func TestLeadChanges(t *testing.T) {
 	first := []lead{{What: "etcd", Leader: "cp1", Term: 4}, {What: "scheduler", Leader: "cp1", Term: 2}, {What: "controller-manager"}}
 	next := []lead{{What: "etcd", Leader: "cp2", Term: 5}, {What: "scheduler", Leader: "cp1", Term: 3}, {What: "controller-manager", Leader: "cp3", Term: 1}}
+	vip := func(since int64, term uint64) []lead {
+		return []lead{{What: "vip", Leader: "cp2", Since: time.Unix(since, 0), Term: term}}
+	}
 	for _, tc := range []struct {
 		before, now []lead
 		want        []string
@@ -88,10 +91,30 @@ func TestLeadChanges(t *testing.T) {
 		{nil, first, []string{"etcd: cp1, term 4", "scheduler: cp1, term 2", "controller-manager: nobody, term 0"}},
 		{first, first, nil},
 		{first, next, []string{"etcd: cp1 -> cp2, term 5", "scheduler: cp1 again, term 3", "controller-manager: nobody -> cp3, term 1"}},
+		{[]lead{{What: "scheduler", Leader: "cp1"}}, []lead{{What: "scheduler", Leader: "cp1", Term: 1}}, []string{"scheduler: cp1 again, term 1"}},
+		{vip(1, 3), vip(1, 2), nil}, // who has counted more does not answer
+		{vip(1, 2), vip(1, 3), nil},
+		{vip(1, 2), vip(9, 4), []string{"vip: cp2 again, term 4"}},
 	} {
 		if diff := cmp.Diff(tc.want, leadChanges(tc.before, tc.now)); diff != "" {
 			t.Errorf("(-want +got):\n%s", diff)
 		}
+	}
+}
+
+// TestWatchOfNobody says so, once, also where that is so from the start.
+func TestWatchOfNobody(t *testing.T) {
+	a, out, _ := testApp(t, nil)
+	ctx, cancel := context.WithCancel(t.Context())
+	looks := 0
+	off := target{reports: func(context.Context) ([]cluster.NodeReport, error) {
+		if looks++; looks == 3 {
+			cancel()
+		}
+		return nil, nil
+	}}
+	if err := a.watchLeaders(ctx, off); err != nil || strings.Count(out(), "no agent answers") != 1 {
+		t.Errorf("it prints %q, and ends with %v", out(), err)
 	}
 }
 
