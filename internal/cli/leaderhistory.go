@@ -70,13 +70,12 @@ func (a *app) leadersBefore(ctx context.Context, t target, past pastLeaders, out
 	if err != nil {
 		return err
 	}
-	now := time.Now()
 	lines, silent, err := remembered(ctx, t.spec, func(ctx context.Context, n cluster.Node) (account history.Account, err error) {
 		ahead := time.Duration(0)
 		if i := slices.IndexFunc(reports, func(r cluster.NodeReport) bool { return r.Name == n.Name }); i >= 0 {
 			ahead = time.Duration(reports[i].ClockOffset)
 		}
-		err = agents.Call(ctx, n.Address, past.path(now.Add(ahead)), nil, &account)
+		err = agents.Call(ctx, n.Address, history.Path, nil, &account)
 		account.Correct(ahead)
 		return account, err
 	})
@@ -89,18 +88,12 @@ func (a *app) leadersBefore(ctx context.Context, t target, past pastLeaders, out
 	return a.printHistory(lines, past, output)
 }
 
-// path asks a node whose clock says now.
-func (p pastLeaders) path(now time.Time) string {
-	if p.since == 0 {
-		return history.Path
-	}
-	return history.Path + "?since=" + now.Add(-p.since).UTC().Format(time.RFC3339)
-}
-
+// printHistory chooses among lines that were merged from whole accounts: a node that has just joined tells of an old term of
+// etcd as of today's, and only the others know better.
 func (a *app) printHistory(lines []history.Line, past pastLeaders, output string) error {
-	if past.what != "" {
-		lines = slices.DeleteFunc(lines, func(l history.Line) bool { return l.What != past.what })
-	}
+	lines = slices.DeleteFunc(lines, func(l history.Line) bool {
+		return past.what != "" && l.What != past.what || past.since != 0 && time.Since(l.At) > past.since
+	})
 	if output != "table" {
 		return a.printData(map[string]any{"apiVersion": cluster.APIVersion, "kind": "LeaderChangeList", "items": lines}, output)
 	}

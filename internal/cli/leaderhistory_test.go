@@ -91,6 +91,10 @@ func TestHistoryOfOne(t *testing.T) {
 	if err := a.printHistory([]history.Line{{What: "etcd"}}, pastLeaders{what: "vip"}, "table"); err != nil || !strings.Contains(talk(), "no change is remembered") {
 		t.Errorf("nothing to print: %v, %q", err, talk())
 	}
+	lines = []history.Line{{At: time.Now().Add(-time.Hour), What: "etcd", To: "cp8"}, {At: time.Now(), What: "etcd", To: "cp9"}}
+	if err := a.printHistory(lines, pastLeaders{since: time.Minute}, "table"); err != nil || strings.Contains(out(), "cp8") || !strings.Contains(out(), "cp9") {
+		t.Errorf("of the last minute it prints (%v)\n%s", err, out())
+	}
 	off := target{reports: func(context.Context) ([]cluster.NodeReport, error) { return nil, errors.New("it is off") }}
 	if err := a.leadersBefore(t.Context(), off, pastLeaders{}, "table"); err == nil || err.Error() != "it is off" {
 		t.Errorf("a cluster that cannot be asked: %v", err)

@@ -13,8 +13,7 @@ import (
 	"kuorum/internal/ledger"
 )
 
-// Path answers GET with an Account, of the changes since the query's since=TIME
-// (RFC 3339), or of all that are remembered. Any agent of a node that is no worker
+// Path answers GET with an Account of all changes that are remembered. Any agent of a node that is no worker
 // answers, to whoever may ask for its status.
 const Path = "/v1/leader/history"
 
@@ -157,10 +156,10 @@ func (b *Book) read() error {
 	return nil
 }
 
-// Since is all that the node has seen since that moment, those of the virtual IP too.
+// Account is all that the node has seen, the changes of the virtual IP too.
 // Servers' addresses are told by their names, as name has them; one that it does not
 // have is told as an address.
-func (b *Book) Since(at time.Time, name func(address string) string) (Account, error) {
+func (b *Book) Account(name func(address string) string) (Account, error) {
 	changes, err := b.file.All()
 	if err != nil {
 		return Account{}, fmt.Errorf("cannot tell who led: %w", err)
@@ -169,13 +168,7 @@ func (b *Book) Since(at time.Time, name func(address string) string) (Account, e
 	if err != nil {
 		return Account{}, fmt.Errorf("cannot tell who held the virtual IP: %w", err)
 	}
-	account := Account{Changes: []Change{}}
-	for _, c := range append(changes, b.ofVIP(turns, name)...) {
-		if !c.At.Before(at) {
-			account.Changes = append(account.Changes, c)
-		}
-	}
-	return account, nil
+	return Account{Changes: append(append([]Change{}, changes...), b.ofVIP(turns, name)...)}, nil // no null in JSON
 }
 
 // ofVIP is what a balancer has written down of its own part.

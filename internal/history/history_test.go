@@ -26,7 +26,7 @@ func bookIn(dir string) *Book {
 func told(t *testing.T, b *Book) []Change {
 	t.Helper()
 	names := map[string]string{"198.18.0.11": "cp1", "198.18.0.12": "cp2"}
-	account, err := b.Since(time.Time{}, func(address string) string { return names[address] })
+	account, err := b.Account(func(address string) string { return names[address] })
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -108,7 +108,7 @@ func TestFullDisk(t *testing.T) {
 	if err := b.See(next, ""); err == nil {
 		t.Error("a directory was written to")
 	}
-	if _, err := b.Since(time.Time{}, nil); err == nil {
+	if _, err := b.Account(nil); err == nil {
 		t.Error("a directory was read")
 	}
 	must(t, os.Remove(path))
@@ -142,11 +142,6 @@ func TestVirtualIP(t *testing.T) {
 	}
 	if diff := cmp.Diff(want, told(t, b)); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)
-	}
-	late, err := b.Since(at(5), func(string) string { return "" })
-	must(t, err)
-	if diff := cmp.Diff(want[2:], late.Changes); diff != "" {
-		t.Errorf("since the 5th second (-want +got):\n%s", diff)
 	}
 }
 

@@ -73,7 +73,7 @@ func testBook(t *testing.T, node string) *history.Book {
 // written are the changes in the book of a, without times.
 func written(t *testing.T, a *Agent) (changes []history.Change) {
 	t.Helper()
-	account, err := a.book.Since(time.Time{}, func(string) string { return "" })
+	account, err := a.book.Account(func(string) string { return "" })
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -248,17 +248,11 @@ func TestTellHistory(t *testing.T) {
 	}
 	for _, caller := range []string{"somebody", "cp2", "w1"} {
 		for _, node := range []string{"cp1", "e1"} {
-			for since, want := range map[string]int{"": 2, "?since=1970-01-01T00:03:20Z": 1, "?since=1970-01-01T00:03:21Z": 0} {
-				var account history.Account
-				if err := v.post(t, caller, node, order{history.Path + since, nil, &account}); err != nil || len(account.Changes) != want {
-					t.Errorf("%s asks %s%s and hears %+v, %v", caller, node, since, account, err)
-				}
+			var account history.Account
+			if err := v.post(t, caller, node, order{history.Path, nil, &account}); err != nil || len(account.Changes) != 2 {
+				t.Errorf("%s asks %s and hears %+v, %v", caller, node, account, err)
 			}
 		}
-	}
-	err := v.post(t, "somebody", "cp1", order{history.Path + "?since=soon", nil, nil})
-	if problem, ok := errors.AsType[*cluster.Problem](err); !ok || problem.Exit != cluster.ExitUsage {
-		t.Errorf("since soon: %v", err)
 	}
 	if err := v.post(t, "somebody", "w1", order{history.Path, nil, nil}); err == nil {
 		t.Error("a worker has a history")

@@ -290,15 +290,8 @@ func (a *Agent) explain(ctx context.Context, program string, e cluster.LeaderEle
 }
 
 // tellHistory answers history.Path.
-func (a *Agent) tellHistory(r *http.Request, _ nothing) (history.Account, error) {
-	var since time.Time
-	if text := r.URL.Query().Get("since"); text != "" {
-		var err error
-		if since, err = time.Parse(time.RFC3339, text); err != nil {
-			return history.Account{}, &cluster.Problem{What: fmt.Sprintf("since: %q is no time", text), Err: err, Exit: cluster.ExitUsage}
-		}
-	}
-	return a.book.Since(since, func(address string) string {
+func (a *Agent) tellHistory(*http.Request, nothing) (history.Account, error) {
+	return a.book.Account(func(address string) string {
 		for _, n := range a.spec.Load().Spec.Nodes {
 			if n.Address == address {
 				return n.Name
