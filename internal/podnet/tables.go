@@ -88,9 +88,9 @@ type Tables struct {
 func (t Tables) Run(ctx context.Context) {
 	tick := time.NewTicker(lookEvery)
 	defer tick.Stop()
-	seen := map[chain]bool{}
+	missed := map[chain]int{}
 	for {
-		t.look(ctx, chain.rules, seen)
+		t.look(ctx, chain.rules, missed)
 		t.load(ctx)
 		if err := t.Restore(); err != nil {
 			t.Log.Warn("pods may have no DNS or no way out, will try again", "reason", err)
@@ -151,16 +151,26 @@ func (t Tables) load(ctx context.Context) {
 	}
 }
 
-// look restarts who has lost the rules of a chain. seen has the chains that have had some since their components were
-// started.
-func (t Tables) look(ctx context.Context, rules func(chain) (int, error), seen map[chain]bool) {
+// secondTry is after how many looks a component is restarted once more, and then let be: what it wrote may have been removed
+// again before it was seen. By then it has had the time to write the rules of many Services.
+const secondTry = 6
+
+// look restarts who has lost the rules of a chain. missed has the chains that have ever had some, and at how many looks in a
+// row they have had none since.
+func (t Tables) look(ctx context.Context, rules func(chain) (int, error), missed map[chain]int) {
 	for component, chains := range writers() {
-		now := map[chain]bool{}
+		now := map[chain]int{}
 		lost := false
 		for _, c := range chains {
-			if has, err := rules(c); err == nil {
-				now[c] = has > 0
-				lost = lost || seen[c] && has == 0
+			has, err := rules(c)
+			looks, seen := missed[c]
+			switch {
+			case err != nil:
+			case has > 0:
+				now[c] = 0
+			case seen:
+				now[c] = looks + 1
+				lost = lost || looks == 0 || looks == secondTry
 			}
 		}
 		if lost {
@@ -170,6 +180,6 @@ func (t Tables) look(ctx context.Context, rules func(chain) (int, error), seen m
 				continue
 			}
 		}
-		maps.Copy(seen, now)
+		maps.Copy(missed, now)
 	}
 }

@@ -11,7 +11,7 @@ import (
 	"kuorum/internal/nftable"
 )
 
-// TestTables: who has lost its rules is started anew, once, and until that has worked.
+// TestTables: who has lost its rules is started anew, twice at most, and until that has worked.
 func TestTables(t *testing.T) {
 	const all = "table ip flannel-ipv4\ntable ip kube-proxy"
 	var restarted []string
@@ -23,7 +23,7 @@ func TestTables(t *testing.T) {
 		}
 		return nil
 	}}
-	seen := map[chain]bool{}
+	missed := map[chain]int{}
 	for _, step := range []struct {
 		name, list string
 		refuses    bool
@@ -38,6 +38,12 @@ func TestTables(t *testing.T) {
 		{"it is back", all, false, nil},
 		{"with IPv6", all + "\ntable ip6 kube-proxy", false, nil},
 		{"that has gone", all, false, []string{"kube-proxy"}},
+		{"it is not back after 5 s", all, false, nil},
+		{"nor after 10", all, false, nil},
+		{"nor after 15", all, false, nil},
+		{"nor after 20", all, false, nil},
+		{"nor after 25", all, false, nil},
+		{"it may have been removed again before it was seen", all, false, []string{"kube-proxy"}},
 		{"it never comes back", all, false, nil},
 		{"all have gone", "table inet other", false, []string{"flannel", "kube-proxy"}},
 	} {
@@ -50,7 +56,7 @@ func TestTables(t *testing.T) {
 				return 1, nil
 			}
 			return 0, nil
-		}, seen)
+		}, missed)
 		if slices.Sort(restarted); !slices.Equal(restarted, step.want) {
 			t.Errorf("%s: %v were restarted, want %v", step.name, restarted, step.want)
 		}

@@ -139,17 +139,19 @@ func TestPodNetworkHeals(t *testing.T) {
 	}
 	near, _ := on("cp2")
 	far, address := on("cp1")
-	const chains = "list chain ip kube-proxy services; list chain ip6 kube-proxy services; list chain ip flannel-ipv4 postrtg; list table ip kuorum-dns; list table ip kuorum-loopback"
-	rules := l.on(t, "cp2", "nft", chains)
+	const chains = "nft list chain ip kube-proxy services && nft list chain ip6 kube-proxy services && nft list chain ip flannel-ipv4 postrtg && " +
+		"nft list table ip kuorum-dns && nft list table ip kuorum-loopback"
+	rules := l.on(t, "cp2", "sh", "-c", chains)
 	for _, damage := range []string{
 		"ip link delete flannel.1",
 		"ip route flush dev flannel.1 proto boot",
 		"ip neighbour flush dev flannel.1 nud permanent",
 		"nft flush ruleset",
-		"nft flush table ip kube-proxy; flush table ip flannel-ipv4; flush chain ip kuorum-dns output; flush table ip kuorum-loopback",
 		"rm /etc/cni/net.d/00-kuorum.conflist",
 		"ip address delete 169.254.20.10/32 dev lo",
 		"sysctl -w net.ipv4.ip_forward=0",
+		// Not right after the other flush: what the agent has not seen again takes half a minute. It has looked for the last two.
+		"nft flush table ip kube-proxy; flush table ip flannel-ipv4; flush chain ip kuorum-dns output; flush table ip kuorum-loopback",
 	} {
 		t.Run(damage, func(t *testing.T) {
 			l.on(t, "cp2", strings.Fields(damage)...)
@@ -165,7 +167,7 @@ func TestPodNetworkHeals(t *testing.T) {
 				if got, want := strings.Fields(links), []string{"2", "2", "00-kuorum.conflist", "1", "1"}; !slices.Equal(got, want) {
 					return fmt.Errorf("routes, neighbours, the CNI configuration, the DNS address and forwarding are %v, want %v", got, want)
 				}
-				if r := try(t, "-c", l.name, "lab", "console", "cp2", "--", "nft", chains); r.out != rules {
+				if r := try(t, "-c", l.name, "lab", "console", "cp2", "--", "sh", "-c", chains); r.out != rules {
 					return fmt.Errorf("the rules are\n%s%s\nand were\n%s", r.out, r.talk, rules)
 				}
 				return nil
