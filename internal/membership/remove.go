@@ -58,7 +58,7 @@ func (s *Service) Remove(ctx context.Context, r Removal) (Removed, error) {
 		return sums, notYet(node, sums.Behind)
 	}
 	parts := node.Role == cluster.RoleServer && s.Agents.Report(ctx, node).Error == ""
-	if parts && spec.ServersHoldVIP() {
+	if parts && spec.ServersHoldVIP() || s.mayHoldServices(ctx, spec, node) {
 		s.tell(ctx, node, WithdrawPath, withdrawPatience)
 	}
 	l, err := s.strike(ctx, node)
@@ -77,8 +77,14 @@ func (s *Service) Remove(ctx context.Context, r Removal) (Removed, error) {
 	return sums, s.removeLate(ctx, join{Name: node.Name, PeerURL: peerURL(node)})
 }
 
-// tell has a node that may hold the virtual IP know that it goes before the others do: one that
-// hears no others any more takes that. One that is off cannot.
+// mayHoldServices tells whether a node is a living worker that takes its turn with the addresses of Services. Nobody waits for
+// a worker to stop: it would hold them on when the others have no way to it any more, and pods' answers do not reach it.
+func (s *Service) mayHoldServices(ctx context.Context, spec *cluster.Spec, node cluster.Node) bool {
+	return node.Role == cluster.RoleWorker && len(spec.Spec.Network.LoadBalancers.Addresses) > 0 && s.Agents.Report(ctx, node).Error == ""
+}
+
+// tell has a node that may hold an address know that it goes before the others do: one that
+// hears no others any more takes the virtual IP. One that is off cannot.
 func (s *Service) tell(ctx context.Context, node cluster.Node, path string, patience time.Duration) {
 	limited, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()

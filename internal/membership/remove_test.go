@@ -197,30 +197,48 @@ func TestRemove(t *testing.T) {
 	}
 }
 
-// TestRemoveHasTheServerWithdraw: a server that lives leaves the virtual router while the
-// others still listen to it, which they do as long as it is on the list. One that does not do so
-// is removed all the same.
-func TestRemoveHasTheServerWithdraw(t *testing.T) {
+// TestRemoveHasTheNodeWithdraw: a server that lives leaves the virtual router while the
+// others still listen to it, which they do as long as it is on the list. A worker leaves the addresses of Services while they
+// have a way to it. One that does not do so is removed all the same.
+func TestRemoveHasTheNodeWithdraw(t *testing.T) {
 	t.Parallel()
-	for name, code := range map[string]int{"it does": http.StatusOK, "it cannot": http.StatusConflict} {
+	pool := []string{"198.18.0.200"}
+	for name, c := range map[string]struct {
+		node        string
+		pool        []string
+		code, asked int
+	}{
+		"a server":                {"cp2", nil, http.StatusOK, 1},
+		"a server that cannot":    {"cp2", nil, http.StatusConflict, 1},
+		"a worker":                {"w1", pool, http.StatusOK, 1},
+		"a worker without a pool": {"w1", nil, http.StatusOK, 0},
+	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			w := newWorld(t, 2)
 			w.livesAsLeader(t)
+			_, err := w.service.Register.edit(within(t), "test", func(spec *cluster.Spec) (*cluster.Spec, []etcd.Change, error) {
+				next := *spec
+				if c.pool != nil {
+					next.Spec.Network.LoadBalancers = cluster.LoadBalancers{Addresses: c.pool, ID: 77}
+				}
+				return &next, nil, nil
+			})
+			must(t, err)
 			listed := make(chan bool, 2) // whether it was, at each time that it was asked
 			mux := http.NewServeMux()
 			mux.HandleFunc("GET "+agent.StatusPath, func(rw http.ResponseWriter, _ *http.Request) { _, _ = rw.Write([]byte("{}")) })
 			mux.HandleFunc("POST "+WithdrawPath, func(rw http.ResponseWriter, r *http.Request) {
 				spec, err := w.service.Register.Spec(r.Context())
-				_, in := spec.Node("cp2")
+				_, in := spec.Node(c.node)
 				listed <- err == nil && in
-				rw.WriteHeader(code)
+				rw.WriteHeader(c.code)
 			})
-			w.answers(t, "cp2", mux)
-			_, err := w.service.Remove(within(t), Removal{Name: "cp2"})
+			w.answers(t, c.node, mux)
+			_, err = w.service.Remove(within(t), Removal{Name: c.node})
 			must(t, err)
-			if _, in := w.now(t).Node("cp2"); in || len(listed) != 1 || !<-listed {
-				t.Errorf("it is on the list: %v; it was not asked once, while it was", in)
+			if _, in := w.now(t).Node(c.node); in || len(listed) != c.asked || c.asked > 0 && !<-listed {
+				t.Errorf("it is on the list: %v; it was not asked %d times, while it was", in, c.asked)
 			}
 		})
 	}

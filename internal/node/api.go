@@ -41,6 +41,8 @@ func (a *Agent) serveAPI(ctx context.Context) error {
 	if a.server != nil {
 		a.server.joinAPI(mux)
 		mux.Handle("GET "+clientsPath, membersOnly(a.tellClients(ctx, balancerControl)))
+	}
+	if a.machine.Node.Role.RunsPods() {
 		mux.Handle("POST "+membership.WithdrawPath, membersOnly(a.withdraw(ctx, awayFor)))
 	}
 	server := newHTTPServer(mux)

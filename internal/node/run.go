@@ -337,23 +337,25 @@ func resolver(file string) string {
 	return file
 }
 
-// awayFor is how long the balancer of a server that withdraws stays away. By then the server
+// awayFor is how long the balancer of a node that withdraws stays away. By then the node
 // has been removed and has noticed that (askEvery, askPatience), or it was not removed after all.
 const awayFor = 15 * time.Second
 
 // withdraw answers membership.WithdrawPath until ctx ends, which is when the agent does. The other
 // servers do not listen to one that was removed, and it hears nobody: it would take the virtual
 // IP beside them. So its balancer, which keeps that, has ended before: the answer is given then. What
-// leads here needs the balancer, and is handed over first.
+// leads here needs the balancer, and is handed over first. A worker's balancer may have the addresses of Services.
 func (a *Agent) withdraw(ctx context.Context, away time.Duration) http.HandlerFunc {
 	return serve(func(r *http.Request, _ nothing) (nothing, error) {
 		if err := a.mayMoveLeads(r); err != nil {
 			return nothing{}, err
 		}
-		limited, cancel := context.WithTimeout(r.Context(), yieldPatience)
-		defer cancel()
-		a.yieldVIP(limited)
-		a.yieldLeases(limited)
+		if a.server != nil {
+			limited, cancel := context.WithTimeout(r.Context(), yieldPatience)
+			defer cancel()
+			a.yieldVIP(limited)
+			a.yieldLeases(limited)
+		}
 		ended := make(chan error, 2)
 		go func() {
 			ended <- a.supervisor.Restart(ctx, "endpoint", func(ctx context.Context) error {

@@ -70,10 +70,32 @@ func TestLoadBalancerServices(t *testing.T) {
 		l.awaitReady(t)
 		l.allAnswer(t) // or the next cut may leave one of three
 	}
-	holder := l.holderOf(t, web, nodes)
-	l.on(t, holder, "pkill", "-STOP", "-f", "kuorum agent")
-	defer l.on(t, holder, "pkill", "-CONT", "-f", "kuorum agent")
-	answers(5*time.Second, "without an agent")
+	func() {
+		holder := l.holderOf(t, web, nodes)
+		l.on(t, holder, "pkill", "-STOP", "-f", "kuorum agent")
+		defer l.on(t, holder, "pkill", "-CONT", "-f", "kuorum agent")
+		answers(5*time.Second, "without an agent")
+	}()
+	l.removeHolder(t, web)
+	answers(10*time.Second, "without a worker that was removed")
+}
+
+// removeHolder removes a worker that has an address, which it must have given up by the time that is done.
+func (l *lab) removeHolder(t *testing.T, address string) {
+	t.Helper()
+	nodes := []string{"cp1", "w1", "w2"}
+	if l.holderOf(t, address, nodes) == "cp1" {
+		l.run(t, "lab", "stop", "--power", "cp1")
+		l.holderOf(t, address, nodes[1:])
+		l.run(t, "lab", "start", "cp1")
+		l.awaitReady(t)
+	}
+	holder := l.holderOf(t, address, nodes)
+	l.run(t, "node", "remove", holder)
+	if has := l.on(t, holder, "ip", "-o", "address"); strings.Contains(has, " "+address+"/") {
+		t.Errorf("%s was removed, and still has\n%s", holder, has)
+	}
+	l.kubectl(t, "delete", "pods", "--field-selector=spec.nodeName="+holder, "--force", "--grace-period=0") // Kubernetes takes a minute for that
 }
 
 // allAnswer waits until the pods of hello answer at the addresses that the API has.
