@@ -1,6 +1,7 @@
 package host
 
 import (
+	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -114,36 +115,57 @@ func single(address netip.Addr) netip.Prefix { return netip.PrefixFrom(address, 
 // ARP request and a reply, as some listen to one of them only (RFC 5227 section
 // 3), for IPv6 an unsolicited neighbour advertisement (RFC 4861 section 7.2.6).
 // Links without hardware addresses of Ethernet need none.
-func AnnounceAddresses(link string, addresses []netip.Addr) error {
-	to, err := net.InterfaceByName(link)
-	if err != nil {
-		return fmt.Errorf("cannot find link %s: %w", link, err)
-	}
-	if len(to.HardwareAddr) != 6 || to.Flags&net.FlagLoopback != 0 {
-		return nil
-	}
+func AnnounceAddresses(link string, addresses []netip.Addr) (err error) {
 	// One for all: the kernel takes 10 ms to close such a socket.
 	fd, err := unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
 	if err != nil {
 		return fmt.Errorf("cannot announce %s on %s: %w", addresses, link, err)
 	}
-	var errs []error
+	defer func() { err = errors.Join(err, unix.Close(fd)) }()
+	on, err := bindToLink(fd, link)
+	if err != nil {
+		return fmt.Errorf("cannot find link %s: %w", link, err)
+	}
+	if on.Halen != 6 || on.Hatype == unix.ARPHRD_LOOPBACK {
+		return nil
+	}
 	for _, address := range addresses {
-		if err := announce(fd, to, address); err != nil {
-			errs = append(errs, fmt.Errorf("cannot announce %s on %s: %w", address, link, err))
+		if failed := announce(fd, on, address); failed != nil {
+			err = errors.Join(err, fmt.Errorf("cannot announce %s on %s: %w", address, link, failed))
 		}
 	}
-	return errors.Join(append(errs, unix.Close(fd))...)
+	return err
 }
 
-func announce(fd int, link *net.Interface, address netip.Addr) error {
+// bindToLink binds a packet socket, and returns the link's index and hardware address. Netlink would tell them only when
+// the kernel is done with the links of pods, seconds later: addresses may be elsewhere by then.
+func bindToLink(fd int, link string) (*unix.SockaddrLinklayer, error) {
+	index, err := unix.NewIfreq(link)
+	if err != nil {
+		return nil, err
+	}
+	if err := unix.IoctlIfreq(fd, unix.SIOCGIFINDEX, index); err != nil {
+		return nil, err
+	}
+	if err := unix.Bind(fd, &unix.SockaddrLinklayer{Ifindex: int(index.Uint32())}); err != nil {
+		return nil, err
+	}
+	bound, err := unix.Getsockname(fd)
+	if on, ok := bound.(*unix.SockaddrLinklayer); ok {
+		return on, nil
+	}
+	return nil, cmp.Or(err, error(unix.EAFNOSUPPORT))
+}
+
+func announce(fd int, link *unix.SockaddrLinklayer, address netip.Addr) error {
+	own := net.HardwareAddr(link.Addr[:link.Halen])
 	kind := uint16(unix.ETH_P_IPV6)
-	frames := [][]byte{neighbourFrame(link.HardwareAddr, address)}
+	frames := [][]byte{neighbourFrame(own, address)}
 	if address.Is4() {
 		kind = unix.ETH_P_ARP
-		frames = [][]byte{arpFrame(1, link.HardwareAddr, address), arpFrame(2, link.HardwareAddr, address)}
+		frames = [][]byte{arpFrame(1, own, address), arpFrame(2, own, address)}
 	}
-	at := &unix.SockaddrLinklayer{Protocol: kind<<8 | kind>>8, Ifindex: link.Index}
+	at := &unix.SockaddrLinklayer{Protocol: kind<<8 | kind>>8, Ifindex: link.Ifindex}
 	var errs []error
 	for _, frame := range frames {
 		errs = append(errs, unix.Sendto(fd, frame, 0, at))

@@ -7,6 +7,7 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
+	"sync/atomic"
 
 	"kuorum/internal/host"
 )
@@ -19,7 +20,7 @@ var errMoved = errors.New("it is on another link")
 type shared struct {
 	Holder
 	turn chan struct{} // has room for the one that takes or gives up
-	held bool          // the addresses are wanted here; of who has the turn
+	held atomic.Bool   // the addresses are wanted here
 }
 
 func newShared(h Holder) *shared { return &shared{Holder: h, turn: make(chan struct{}, 1)} }
@@ -27,21 +28,22 @@ func newShared(h Holder) *shared { return &shared{Holder: h, turn: make(chan str
 // Take implements Holder. It waits for whoever has its turn.
 func (s *shared) Take() error {
 	defer s.begin()()
-	s.held = true
+	s.held.Store(true)
 	return s.Holder.Take()
 }
 
-// GiveUp implements Holder, and waits as Take does.
+// GiveUp implements Holder, and waits as Take does. Those who wait before it do nothing any more: the next holder
+// may have told the neighbours by then.
 func (s *shared) GiveUp() error {
+	s.held.Store(false)
 	defer s.begin()()
-	s.held = false
 	return s.Holder.GiveUp()
 }
 
 // again takes or announces the addresses, unless they have been given up. It waits as Take does.
 func (s *shared) again(do func(Holder) error) error {
 	defer s.begin()()
-	if !s.held {
+	if !s.held.Load() {
 		return nil
 	}
 	return do(s.Holder)

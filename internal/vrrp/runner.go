@@ -295,7 +295,7 @@ func (r *Runner) takeAgain() {
 	r.command(func(time.Time) []action { return r.taken(Active, err) })
 }
 
-// announceAgain waits for that kernel too: it has to ask for the link.
+// announceAgain may have to wait until takeAgain has ended.
 func (r *Runner) announceAgain() {
 	err := r.holder.again(Holder.Announce)
 	r.mu.Lock()

@@ -320,7 +320,7 @@ func TestBusyKernel(t *testing.T) {
 	})
 }
 
-// TestSlowReminder: to tell the neighbours it has to ask that kernel for its link.
+// TestSlowReminder: it speaks on too, however long it takes to tell the neighbours.
 func TestSlowReminder(t *testing.T) {
 	bubble(t, 2, nil, func(p *party) {
 		p.after(2*time.Second, 0)
