@@ -77,10 +77,10 @@ func (s *Service) Remove(ctx context.Context, r Removal) (Removed, error) {
 	return sums, s.removeLate(ctx, join{Name: node.Name, PeerURL: peerURL(node)})
 }
 
-// mayHoldServices tells whether a node is a living worker that takes its turn with the addresses of Services. Nobody waits for
-// a worker to stop: it would hold them on when the others have no way to it any more, and pods' answers do not reach it.
+// mayHoldServices tells whether a node lives and takes its turn with the addresses of Services. Nobody waits for
+// one without a member to stop: it would hold them on when the others have no way to it any more, and pods' answers do not reach it.
 func (s *Service) mayHoldServices(ctx context.Context, spec *cluster.Spec, node cluster.Node) bool {
-	return node.Role == cluster.RoleWorker && len(spec.Spec.Network.LoadBalancers.Addresses) > 0 && s.Agents.Report(ctx, node).Error == ""
+	return node.Role.RunsPods() && len(spec.Spec.Network.LoadBalancers.Addresses) > 0 && s.Agents.Report(ctx, node).Error == ""
 }
 
 // tell has a node that may hold an address know that it goes before the others do: one that

@@ -198,7 +198,7 @@ func TestRemove(t *testing.T) {
 }
 
 // TestRemoveHasTheNodeWithdraw: a server that lives leaves the virtual router while the
-// others still listen to it, which they do as long as it is on the list. A worker leaves the addresses of Services while they
+// others still listen to it, which they do as long as it is on the list. Any node leaves the addresses of Services while they
 // have a way to it. One that does not do so is removed all the same.
 func TestRemoveHasTheNodeWithdraw(t *testing.T) {
 	t.Parallel()
@@ -206,12 +206,15 @@ func TestRemoveHasTheNodeWithdraw(t *testing.T) {
 	for name, c := range map[string]struct {
 		node        string
 		pool        []string
+		noVIP       bool
 		code, asked int
 	}{
-		"a server":                {"cp2", nil, http.StatusOK, 1},
-		"a server that cannot":    {"cp2", nil, http.StatusConflict, 1},
-		"a worker":                {"w1", pool, http.StatusOK, 1},
-		"a worker without a pool": {"w1", nil, http.StatusOK, 0},
+		"a server":                   {"cp2", nil, false, http.StatusOK, 1},
+		"a server that cannot":       {"cp2", nil, false, http.StatusConflict, 1},
+		"a server with a pool alone": {"cp2", pool, true, http.StatusOK, 1},
+		"a server with neither":      {"cp2", nil, true, http.StatusOK, 0},
+		"a worker":                   {"w1", pool, false, http.StatusOK, 1},
+		"a worker without a pool":    {"w1", nil, false, http.StatusOK, 0},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -219,6 +222,9 @@ func TestRemoveHasTheNodeWithdraw(t *testing.T) {
 			w.livesAsLeader(t)
 			_, err := w.service.Register.edit(within(t), "test", func(spec *cluster.Spec) (*cluster.Spec, []etcd.Change, error) {
 				next := *spec
+				if c.noVIP {
+					next.Spec.Endpoint = cluster.Endpoint{Type: cluster.EndpointLocal}
+				}
 				if c.pool != nil {
 					next.Spec.Network.LoadBalancers = cluster.LoadBalancers{Addresses: c.pool, ID: 77}
 				}
