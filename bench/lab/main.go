@@ -10,7 +10,7 @@
 //	go run ./bench/lab change [-n 5] [-servers 3]
 //	go run ./bench/lab status [-n 5]
 //	go run ./bench/lab write [-n 5] [-for 10s]
-//	go run ./bench/lab pods [-n 100] [-for 60s]
+//	go run ./bench/lab pods [-n 100] [-for 60s] [-rate 5] [-host-network]
 //	go run ./bench/lab overlay [-n 5] [-for 5s]
 //	go run ./bench/lab calm [-for 30m]
 package main
@@ -68,8 +68,13 @@ func run(args []string) error {
 	servers := flags.Int("servers", 3, "servers of the lab")
 	settle := flags.Duration("settle", 5*time.Minute, "wait before measuring an idle lab")
 	length := flags.Duration("for", time.Minute, "how long to measure an idle lab, to write, or to be busy")
+	rate := flags.Int("rate", 5, "pods that are created in a second")
+	hostNetwork := flags.Bool("host-network", false, "pods without a network of their own: what a start costs with no CNI plugin at all")
 	if err := flags.Parse(args[1:]); err != nil {
 		return err
+	}
+	if *n < 1 || *rate < 1 {
+		return fmt.Errorf("-n and -rate must be 1 or more")
 	}
 	hierarchies, err := host.MountedHierarchies()
 	if err != nil {
@@ -89,7 +94,7 @@ func run(args []string) error {
 	case "write":
 		return b.write(*n, *length)
 	case "pods":
-		return b.pods(*n, *length)
+		return b.pods(crowd{n: *n, rate: *rate, hostNetwork: *hostNetwork}, *length)
 	case "overlay":
 		return b.overlay(*n, *length)
 	case "calm":

@@ -20,9 +20,16 @@ metadata: {name: bench}
 spec: {servers: 1, kubernetes: {maxPods: 300}, network: {podPrefix: 23}}
 `
 
-// pods starts n pods on one node, whose image is there, five a second, and tells how long each takes
-// from its creation until it is Ready, as somebody sees it who watches. Then what the node takes while they do nothing.
-func (b bench) pods(n int, length time.Duration) error {
+// crowd is the pods of one measurement. Their image is there.
+type crowd struct {
+	n           int
+	rate        int // a second
+	hostNetwork bool
+}
+
+// pods starts a crowd on one node, and tells how long each pod takes and how much of a processor.
+// Then what the node takes while they do nothing.
+func (b bench) pods(c crowd, length time.Duration) error {
 	dir, err := os.MkdirTemp("", "kuorum-bench-")
 	if err != nil {
 		return err
@@ -39,36 +46,59 @@ func (b bench) pods(n int, length time.Duration) error {
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Minute)
-	defer cancel()
-	begun, ready := make([]time.Time, n), make(chan readiness, n)
-	go api.Follow(ctx, "/api/v1/namespaces/default/pods?labelSelector=bench", follower(ready))
-	create := time.NewTicker(time.Second / 5)
-	defer create.Stop()
-	for i := range n {
-		<-create.C
-		body := fmt.Sprintf(`{"metadata":{"name":"pod-%d","labels":{"bench":"%[1]d"}},"spec":{"containers":[{"name":"pause","image":%q}]}}`, i, component.PauseImage)
-		begun[i] = time.Now()
-		if err := api.Create(ctx, "/api/v1/namespaces/default/pods", body, nil); err != nil {
-			return err
-		}
+	before, err := b.group.CPU()
+	if err != nil {
+		return err
 	}
-	var took []float64
-	for range n {
-		select {
-		case r := <-ready:
-			took = append(took, r.at.Sub(begun[r.pod]).Seconds())
-		case <-ctx.Done():
-			return fmt.Errorf("%d of %d pods are Ready", len(took), n)
-		}
+	took, err := c.start(api)
+	if err != nil {
+		return err
 	}
-	table(fmt.Sprintf("%d pods on one node, 5 a second, s", n), map[string][]float64{"a pod is Ready after": took})
+	after, err := b.group.CPU()
+	if err != nil {
+		return err
+	}
+	table(fmt.Sprintf("%d pods on one node, %d a second, s", c.n, c.rate), map[string][]float64{"a pod is Ready after": took})
+	fmt.Printf("\nthe lab meanwhile: %.3f CPU seconds a pod\n", (after-before).Seconds()/float64(c.n))
 	cores, err := b.cores(20*time.Second, length)
 	if err != nil {
 		return err
 	}
-	fmt.Printf("\nthe lab with these pods, idle: %.3f cores over %v\n", cores, length)
+	fmt.Printf("the lab with these pods, idle: %.3f cores over %v\n", cores, length)
 	return nil
+}
+
+// start returns the seconds from each pod's creation until it is Ready, as somebody sees it who watches.
+func (c crowd) start(api *kubeapi.Client) ([]float64, error) {
+	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Minute)
+	defer cancel()
+	begun, ready := make([]time.Time, c.n), make(chan readiness, c.n)
+	path := "/api/v1/namespaces/default/pods"
+	if c.hostNetwork {
+		path = "/api/v1/namespaces/kube-system/pods" // Pod Security refuses them elsewhere
+	}
+	go api.Follow(ctx, path+"?labelSelector=bench", follower(ready))
+	create := time.NewTicker(time.Second / time.Duration(c.rate))
+	defer create.Stop()
+	for i := range c.n {
+		<-create.C
+		body := fmt.Sprintf(`{"metadata":{"name":"pod-%d","labels":{"bench":"%[1]d"}},"spec":{"hostNetwork":%t,"containers":[{"name":"pause","image":%q}]}}`,
+			i, c.hostNetwork, component.PauseImage)
+		begun[i] = time.Now()
+		if err := api.Create(ctx, path, body, nil); err != nil {
+			return nil, err
+		}
+	}
+	var took []float64
+	for range c.n {
+		select {
+		case r := <-ready:
+			took = append(took, r.at.Sub(begun[r.pod]).Seconds())
+		case <-ctx.Done():
+			return nil, fmt.Errorf("%d of %d pods are Ready", len(took), c.n)
+		}
+	}
+	return took, nil
 }
 
 // readiness is when a pod was seen to be Ready first.
