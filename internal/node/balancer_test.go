@@ -310,9 +310,10 @@ func TestFileThatIsTakenLater(t *testing.T) {
 	dir := t.TempDir()
 	file, read, good := filepath.Join(dir, "file"), filepath.Join(dir, "read"), filepath.Join(dir, "good")
 	c := component.Component{
-		Name: "haproxy", Path: "/bin/sh", Args: []string{"-c", `reads() { /bin/cp "$0" "$1"; }; trap 'reads "$1"' HUP; reads "$1"; while :; do /bin/sleep 0.05; done`, file, read},
-		Files:  []component.File{{Path: file, Data: []byte("new"), Mode: 0o600, Reload: true}},
-		Reload: component.Reload{Signal: syscall.SIGHUP, Check: []string{"/bin/sh", "-c", "test -e " + good}},
+		Name: "haproxy", Path: "/bin/sh", Args: []string{"-c", `reads() { /bin/cp "$0" "$1"; }; trap 'reads "$1"' USR2; reads "$1"; while :; do /bin/sleep 0.05; done`, file, read},
+		Files: []component.File{{Path: file, Data: []byte("new"), Mode: 0o600, Reload: true}},
+		// Not SIGHUP: under nohup a shell cannot trap that.
+		Reload: component.Reload{Signal: syscall.SIGUSR2, Check: []string{"/bin/sh", "-c", "test -e " + good}},
 	}
 	a := &Agent{options: Options{Log: slog.New(slog.DiscardHandler)}, components: []component.Component{c}, loaded: map[string]string{}}
 	err := errors.Join(os.WriteFile(file, []byte("old"), 0o600), a.rewrite(c))
