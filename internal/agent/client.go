@@ -52,7 +52,9 @@ func NewClient(config *tls.Config, dial Dialer) *Client {
 			return own.DialContext(ctx, "tcp", address)
 		}
 	}
-	return &Client{config: config, dial: dial, http: &http.Client{Transport: &http.Transport{
+	// No redirect is followed: a worker could lead an order, and the caller's certificate, to a server (ADR 0049).
+	stay := func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
+	return &Client{config: config, dial: dial, http: &http.Client{CheckRedirect: stay, Transport: &http.Transport{
 		DialContext:     func(ctx context.Context, _, address string) (net.Conn, error) { return dial(ctx, address) },
 		TLSClientConfig: config, TLSHandshakeTimeout: patience, IdleConnTimeout: time.Minute,
 	}}}

@@ -3,9 +3,12 @@ package agent
 import (
 	"context"
 	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"net"
+	"net/http"
+	"net/http/httptest"
 	"net/url"
 	"strings"
 	"syscall"
@@ -76,5 +79,31 @@ func TestReportOfAFrozenAgent(t *testing.T) {
 	r := NewClient(&tls.Config{MinVersion: tls.VersionTLS12}, nil).Report(t.Context(), cluster.Node{Name: "cp1", Address: "127.9.9.3"})
 	if !strings.Contains(r.Error, "no answer") || time.Since(begin) > 10*patience {
 		t.Errorf("after %v: %+v", time.Since(begin), r)
+	}
+}
+
+// TestNoRedirectIsFollowed: a node that lies would have an administrator's order carried out by another, or
+// have its status told by somebody without a certificate.
+func TestNoRedirectIsFollowed(t *testing.T) {
+	other := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		t.Errorf("another is asked: %s %s", r.Method, r.URL)
+		fmt.Fprint(w, "{}")
+	}))
+	defer other.Close()
+	liar := httptest.NewTLSServer(http.RedirectHandler(other.URL+"/v1/leave", http.StatusTemporaryRedirect))
+	defer liar.Close()
+	roots := x509.NewCertPool()
+	roots.AddCert(liar.Certificate())
+	client := NewClient(&tls.Config{RootCAs: roots, MinVersion: tls.VersionTLS12}, func(ctx context.Context, address string) (net.Conn, error) {
+		if strings.HasSuffix(address, fmt.Sprintf(":%d", Port)) {
+			address = liar.Listener.Addr().String()
+		}
+		return (&net.Dialer{}).DialContext(ctx, "tcp", address)
+	})
+	if err := client.Call(t.Context(), "127.0.0.1", "/v1/renew", struct{}{}, nil); err == nil || !strings.Contains(err.Error(), "307") {
+		t.Errorf("an order: %v", err)
+	}
+	if r := client.Report(t.Context(), cluster.Node{Name: "w1", Address: "127.0.0.1"}); r.Status != nil || !strings.Contains(r.Error, "307") {
+		t.Errorf("its status: %+v", r)
 	}
 }
