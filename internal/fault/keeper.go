@@ -18,12 +18,15 @@ import (
 const (
 	// healAgain is how long a fault waits that could not be healed in time.
 	healAgain = time.Second
+	// lookEvery is how often it is asked whether a component that stands still has been replaced.
+	lookEvery = time.Second
 	// patience bounds one act on a machine or the switch.
 	patience = 20 * time.Second
 )
 
 // Machines are the machines of a lab, as far as they can be broken.
 type Machines interface {
+	Components
 	// Resolve names the machine that name stands for: one of Words, or itself.
 	// An error of usage says that there is none.
 	Resolve(ctx context.Context, name string) (string, error)
@@ -35,10 +38,16 @@ type Machines interface {
 	Freeze(ctx context.Context, machine string) error
 	// Thaw lets it go on. One that is off, or not frozen, stays as it is.
 	Thaw(machine string) error
+}
+
+// Components are the processes on the machines of a lab.
+type Components interface {
 	// Signal sends sig to a component's process, also while the machine stands
 	// still. The error is host.ErrGone when the machine is off, or the component
 	// does not run.
 	Signal(machine, component string, sig syscall.Signal) error
+	// Process is the number of a component's process; 0: it does not run.
+	Process(machine, component string) int
 }
 
 // Keeper breaks what it is ordered to, and mends it when its time is over. It
@@ -52,6 +61,7 @@ type Keeper struct {
 
 	mu     sync.Mutex
 	ledger *Ledger
+	paused map[string]int // the processes that active pauses of components hold, by the fault's ID
 }
 
 // Open prepares a keeper whose account is in file, one line a change. What an
@@ -63,7 +73,7 @@ func Open(file string, machines Machines, load func(context.Context, string) err
 	if err != nil {
 		return nil, fmt.Errorf("cannot read the account of faults: %w", err)
 	}
-	k := &Keeper{machines: machines, load: load, file: account, log: log, changed: make(chan struct{}, 1), ledger: NewLedger(lines)}
+	k := &Keeper{machines: machines, load: load, file: account, log: log, changed: make(chan struct{}, 1), ledger: NewLedger(lines), paused: map[string]int{}}
 	for _, f := range k.ledger.Active() {
 		k.end(f, EndLab)
 	}
@@ -92,6 +102,7 @@ func (k *Keeper) Run(ctx context.Context) {
 func (k *Keeper) healDue(ctx context.Context) (time.Duration, bool) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
+	k.endOutlived()
 	failed := false
 	for _, f := range k.ledger.Due(time.Now()) {
 		if err := k.heal(ctx, f, EndTimer); err != nil {
@@ -103,7 +114,24 @@ func (k *Keeper) healDue(ctx context.Context) (time.Duration, bool) {
 	if failed {
 		return healAgain, true
 	}
+	if len(k.paused) > 0 && (!ok || time.Until(next) > lookEvery) {
+		return lookEvery, true
+	}
 	return time.Until(next), ok
+}
+
+// endOutlived closes the pauses of components that their agents have killed and started anew: these would
+// keep a later pause from ending. The caller holds mu.
+func (k *Keeper) endOutlived() {
+	for _, f := range k.ledger.Active() {
+		then, holds := k.paused[f.ID]
+		if !holds {
+			continue
+		}
+		if now := k.machines.Process(f.Resolved.Left[0], f.Resolved.Component); now != 0 && now != then {
+			k.end(f, EndKill)
+		}
+	}
 }
 
 // Make carries an order out and returns when that is done. It goes to its end
@@ -124,6 +152,7 @@ func (k *Keeper) Make(ctx context.Context, order Order) (Fault, error) {
 	defer k.mu.Unlock()
 	limited, cancel := context.WithTimeout(context.WithoutCancel(ctx), patience)
 	defer cancel()
+	k.endOutlived()
 	f := k.ledger.Next(order, resolved, time.Now())
 	if err := k.act(limited, f); err != nil {
 		return Fault{}, err
@@ -144,11 +173,19 @@ func (k *Keeper) act(ctx context.Context, f Fault) error {
 	case f.Kind == Pause && component == "":
 		return k.machines.Freeze(ctx, machine)
 	case f.Kind == Pause:
-		return k.machines.Signal(machine, component, syscall.SIGSTOP)
+		return k.pause(f.ID, machine, component)
 	case component == "":
 		return k.machines.PowerOff(ctx, machine)
 	}
 	return k.endComponent(ctx, machine, component, syscall.SIGKILL)
+}
+
+func (k *Keeper) pause(id, machine, component string) error {
+	if err := k.machines.Signal(machine, component, syscall.SIGSTOP); err != nil {
+		return err
+	}
+	k.paused[id] = k.machines.Process(machine, component)
+	return nil
 }
 
 // endComponent sends the signal, and heals the pauses of all that end by it: their successors do not stand
@@ -285,6 +322,7 @@ func (k *Keeper) Close(ctx context.Context) error {
 }
 
 func (k *Keeper) end(f Fault, why string) {
+	delete(k.paused, f.ID)
 	if ended, ok := k.ledger.End(f.ID, why, time.Now()); ok {
 		k.note(ended)
 	}

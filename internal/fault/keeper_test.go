@@ -31,6 +31,7 @@ type fakeLab struct {
 	ports map[string]string
 	fail  error
 	gone  bool // no component runs
+	anew  int  // how often all components were started anew
 }
 
 func (l *fakeLab) note(format string, args ...any) error {
@@ -73,6 +74,18 @@ func (l *fakeLab) Signal(name, component string, sig syscall.Signal) error {
 		return host.ErrGone
 	}
 	return l.note("%s/%s %d", name, component, sig)
+}
+
+func (l *fakeLab) Process(string, string) int {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return 100 + l.anew
+}
+
+func (l *fakeLab) startAnew() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.anew++
 }
 
 func (l *fakeLab) load(ctx context.Context, rules string) error {
@@ -285,6 +298,31 @@ func TestKilledWhilePaused(t *testing.T) {
 	if healed, err := k.Heal(t.Context()); err != nil || len(healed) != 1 {
 		t.Errorf("healed %+v, %v", healed, err)
 	}
+}
+
+// TestReplacedWhilePaused: an agent may kill what stands still, and no order tells of that.
+func TestReplacedWhilePaused(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		k, l := newKeeper(t, filepath.Join(t.TempDir(), "faults"))
+		go k.Run(t.Context())
+		mustMake(t, k, Order{Kind: Pause, Target: "cp1/kube-scheduler"})
+		<-time.After(time.Minute + lookEvery/2)
+		l.startAnew()
+		mustMake(t, k, Order{Kind: Pause, Target: "cp1/kube-scheduler", For: cluster.Duration(5 * time.Second)})
+		l.took()
+		<-time.After(time.Minute)
+		if got, want := l.took(), fmt.Sprintf("cp1/kube-scheduler %d", syscall.SIGCONT); got != want {
+			t.Errorf("it did %q, want %q", got, want)
+		}
+		mustMake(t, k, Order{Kind: Pause, Target: "cp1/kube-scheduler"})
+		<-time.After(time.Minute)
+		l.startAnew()
+		<-time.After(2 * lookEvery)
+		if got := ends(k); got != "f1 killed, f2 timer, f3 killed" {
+			t.Errorf("got %s", got)
+		}
+	})
 }
 
 // TestStoppedWhilePaused: a pause that outlived its process would keep the next one of that component from ending.

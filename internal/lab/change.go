@@ -346,6 +346,18 @@ func (d *daemon) Signal(name, component string, sig syscall.Signal) error {
 	return m.signal(component, sig)
 }
 
+// Process is the number of a component's process on the host; 0: it does not run.
+func (d *daemon) Process(name, component string) int {
+	m, err := d.machine(name)
+	if err != nil {
+		return 0
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	pid, _, _ := m.find(component) // 0 with an error
+	return pid
+}
+
 // setHosts is what the machine knows of the others, from now on and after its next start.
 func (m *Machine) setHosts(text string) error {
 	m.mu.Lock()

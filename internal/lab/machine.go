@@ -261,29 +261,32 @@ func (m *Machine) freeze(ctx context.Context) error {
 // thaw lets a machine go on that stands still.
 func (m *Machine) thaw() error { return m.group.Thaw() }
 
-// signal sends sig to a component's process, also while the machine stands
-// still or its agent does not run: the agent's records tell, which are on a
-// file system of the machine. The error is host.ErrGone when it does not run.
-func (m *Machine) signal(name string, sig syscall.Signal) error {
-	m.mu.Lock()
-	defer m.mu.Unlock()
+// find is a component's process, also while the machine stands still or its agent does not run: the agent's
+// records tell, which are on a file system of the machine. The error is host.ErrGone when it does not run. The caller holds mu.
+func (m *Machine) find(name string) (pid int, start uint64, err error) {
 	if m.init == nil {
-		return fmt.Errorf("%w: %w", offProblem(m.Node.Name), host.ErrGone)
+		return 0, 0, fmt.Errorf("%w: %w", offProblem(m.Node.Name), host.ErrGone)
 	}
 	if name == fault.Agent {
-		pid, start, err := host.FindChild(m.init.Process.Pid, fault.Agent)
-		if err != nil {
-			return err
-		}
-		return host.SignalOther(pid, start, sig)
+		return host.FindChild(m.init.Process.Pid, fault.Agent)
 	}
 	records := filepath.Join("/proc", strconv.Itoa(m.init.Process.Pid), "root", component.RunDir, "components")
 	if err := fault.CheckName("component of "+m.Node.Name, name, append(supervise.Recorded(records), fault.Agent)); err != nil {
-		return fmt.Errorf("%w: %w", err, host.ErrGone)
+		return 0, 0, fmt.Errorf("%w: %w", err, host.ErrGone)
 	}
-	pid, start, err := supervise.Find(records, name)
+	return supervise.Find(records, name)
+}
+
+// signal sends sig to the process that find finds, or fails as that.
+func (m *Machine) signal(name string, sig syscall.Signal) error {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	pid, start, err := m.find(name)
 	if err != nil {
 		return err
+	}
+	if name == fault.Agent {
+		return host.SignalOther(pid, start, sig)
 	}
 	// HAProxy and keepalived do their work in children. None may stand still when its parent is gone.
 	if sig == syscall.SIGSTOP || sig == syscall.SIGCONT {
