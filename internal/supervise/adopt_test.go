@@ -184,6 +184,26 @@ func TestAdoptedComesBackWithoutItsNeeds(t *testing.T) {
 	mustStop(t, s)
 }
 
+// TestMissedDeathWaitsForNoNeeds: nor does one that has died while there was no supervisor, as both may for want of memory.
+func TestMissedDeathWaitsForNoNeeds(t *testing.T) {
+	st := newSite(t)
+	first, leave := running(t, st.dir, trio(st.journal))
+	waitReady(t, first)
+	old := pids(first)["c"]
+	leave()
+	if err := syscall.Kill(old, syscall.SIGKILL); err != nil {
+		t.Fatal(err)
+	}
+	eventually(t, "c is gone", func() bool { _, _, err := Find(st.dir, "c"); return err != nil })
+
+	processes := trio(st.journal)
+	readyLater(&processes[0])
+	s, leave := running(t, st.dir, processes)
+	eventually(t, "c runs again", func() bool { pid := pids(s)["c"]; return pid != 0 && pid != old })
+	leave()
+	mustStop(t, s)
+}
+
 // TestOutdatedIsTold: what still waits to be replaced runs and is ready, and must
 // not be taken for what it is to become.
 func TestOutdatedIsTold(t *testing.T) {

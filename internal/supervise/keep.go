@@ -38,6 +38,7 @@ func Backoff(failures int) time.Duration {
 func (s *Supervisor) keep(ctx context.Context, u *unit) {
 	if c, _ := s.running(u); c == nil {
 		s.tellDeath(ctx, u, time.Now()) // of whatever ran before: it was not found
+		u.adopted = u.missed && s.allAdopted(u.needs)
 	}
 	failures := 0
 	for {
@@ -60,6 +61,14 @@ func (s *Supervisor) keep(ctx context.Context, u *unit) {
 			return
 		}
 	}
+}
+
+// allAdopted tells whether these have run on since an earlier supervisor. What has died beside them starts again as if it had
+// just now: they may not be ready for long, as a balancer is not without a quorum.
+func (s *Supervisor) allAdopted(units []*unit) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return !slices.ContainsFunc(units, func(u *unit) bool { return !u.state.Adopted })
 }
 
 // ensure sees to it that the unit's present version runs, after those it

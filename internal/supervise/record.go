@@ -171,6 +171,9 @@ func (s *Supervisor) adopt(ctx context.Context, r record) error {
 	}
 	c, err := s.recover(ctx, r)
 	if errors.Is(err, host.ErrGone) {
+		if u != nil {
+			u.missed = r.Boot == s.boot && r.Digest == u.Digest
+		}
 		return s.removeRecord(r.Name)
 	}
 	if err != nil {

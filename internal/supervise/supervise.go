@@ -137,6 +137,7 @@ type unit struct {
 	wasReady chan struct{} // closed when it was ready for the first time
 	// adopted: its present version ran already, so what it needs has been ready, if before our time. It is keep's.
 	adopted bool
+	missed  bool // it ran in this boot, and was dead when it was to be adopted
 
 	// Guarded by Supervisor.mu.
 	state  State
