@@ -1,7 +1,7 @@
 // Package lease is upstream's leader elections as an agent has to do with them:
-// it reads their Leases, gives up that of a process which it knows to be dead, and
-// moves the lead to another server. It never takes a lease: only upstream's
-// programs lead.
+// it reads their Leases, gives up that of a process which it knows to be dead, ends
+// one that has lost its lease, and moves the lead to another server. It never takes
+// a lease: only upstream's programs lead.
 package lease
 
 import (
@@ -68,9 +68,11 @@ func (o object) record() Record {
 	}
 }
 
-func path(e cluster.LeaderElection) string {
-	return "/apis/coordination.k8s.io/v1/namespaces/" + e.ResourceNamespace + "/leases/" + e.ResourceName
+func collection(e cluster.LeaderElection) string {
+	return "/apis/coordination.k8s.io/v1/namespaces/" + e.ResourceNamespace + "/leases"
 }
+
+func path(e cluster.LeaderElection) string { return collection(e) + "/" + e.ResourceName }
 
 // Read asks for an election as etcd has it: it needs a quorum.
 func Read(ctx context.Context, api API, e cluster.LeaderElection) (Record, error) {

@@ -349,7 +349,7 @@ func (a *Agent) work(group *errgroup.Group, ctx context.Context) { //nolint:revi
 	}
 	if a.server != nil {
 		group.Go(func() error { return a.applyObjects(ctx) })
-		background(group, ctx, a.sweep, a.seed, a.learnClients, a.keepService, a.giveAddresses)
+		background(group, ctx, a.sweep, a.seed, a.fence, a.learnClients, a.keepService, a.giveAddresses)
 	}
 	if a.server != nil && a.member != nil {
 		background(group, ctx, a.watchSpec)

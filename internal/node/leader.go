@@ -67,6 +67,24 @@ func (a *Agent) releaseLease(ctx context.Context, program string, e cluster.Lead
 	}
 }
 
+// fence ends this server's scheduler or controller-manager when it has lost its lease, until ctx ends.
+func (a *Agent) fence(ctx context.Context) {
+	var all sync.WaitGroup
+	for program, e := range a.machine.Spec.Elections() {
+		f := lease.Fence{
+			Self: a.machine.Node.Name, Election: e, API: throughBalancer(a.server.api.Client),
+			Process: func() (int, time.Time) { return a.supervisor.Runs(program) },
+			Kill: func(pid int, heir string) {
+				if a.supervisor.Kill(program, pid) {
+					a.options.Log.Warn("a component that has lost its lease is killed", "component", program, "pid", pid, "leader", heir)
+				}
+			},
+		}
+		all.Go(func() { f.Run(ctx) })
+	}
+	all.Wait()
+}
+
 // electionOf is how the servers elect one of that program.
 func (a *Agent) electionOf(program string) (cluster.LeaderElection, error) {
 	e, ok := a.machine.Spec.Elections()[program]

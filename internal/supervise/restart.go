@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"syscall"
 	"time"
 )
 
@@ -36,6 +37,26 @@ func (s *Supervisor) Restart(ctx context.Context, name string, between func(cont
 		return nil
 	}
 	return between(ctx)
+}
+
+// Runs is the number of the process of that name, and a time since which it runs at least; 0: none does.
+func (s *Supervisor) Runs(name string) (pid int, since time.Time) {
+	u := s.unit(name)
+	if u == nil {
+		return 0, time.Time{}
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return u.state.PID, u.state.Since
+}
+
+// Kill sends SIGKILL to the process of that name, if it is the one of that number, and tells whether it has.
+// It does not wait; what follows is as after any death.
+func (s *Supervisor) Kill(name string, pid int) bool {
+	u := s.unit(name)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return u != nil && u.child != nil && u.child.pid == pid && !u.child.ended() && u.child.Signal(syscall.SIGKILL) == nil
 }
 
 // hold keeps the unit from starting once its child has ended, until letGo.

@@ -65,6 +65,28 @@ func TestDeathsAreTold(t *testing.T) {
 	})
 }
 
+func TestKill(t *testing.T) {
+	f := &fakeSystem{}
+	inBubble(t, f, []Process{{Name: "a"}}, func(t *testing.T, s *Supervisor) {
+		pass(time.Minute)
+		first, _ := s.Runs("a")
+		if s.Kill("b", first) || !s.Kill("a", first) {
+			t.Error("it does not go by the name")
+		}
+		pass(time.Minute)
+		if s.Kill("a", first) {
+			t.Error("it has killed the successor")
+		}
+		if next, since := s.Runs("a"); next == first || since.Sub(f.began) != time.Minute {
+			t.Errorf("%d runs since %v, after %d", next, since.Sub(f.began), first)
+		}
+		pass(time.Minute)
+		if diff := cmp.Diff([]time.Duration{0, time.Minute}, f.startTimes()); diff != "" {
+			t.Error(diff)
+		}
+	}, mustStop)
+}
+
 // TestDeathThatIsHeardSlowly: a listener that hangs delays neither the next start
 // nor, but for its own end, Run.
 func TestDeathThatIsHeardSlowly(t *testing.T) {

@@ -230,6 +230,39 @@ func TestDeadLeaderIsFollowedAtOnce(t *testing.T) {
 	}
 }
 
+// TestFormerLeaderIsKilled: one that stands still while another takes its lease never wakes up. It would work beside that for
+// 10 s. The lease is wiped here, as upstream's programs may do with another's, so that nobody waits for it to run out.
+func TestFormerLeaderIsKilled(t *testing.T) {
+	l := threeServers(t)
+	t.Cleanup(func() { l.run(t, "fault", "heal", "--all") })
+	for _, program := range programs {
+		l.awaitReady(t)
+		h := l.follow(t, program)
+		seen := h.last()
+		eventually(t, followed, func() error { // by then its agent has heard of it too
+			if now := h.last(); identity(now) == "" || now.ResourceVersion == seen.ResourceVersion {
+				return errors.New("the lease is not renewed")
+			}
+			return nil
+		})
+		holder := identity(h.last())
+		pid := l.pids(t, node(holder))[program]
+		l.fault(t, "pause", node(holder)+"/"+program)
+		l.run(t, "kubectl", "-n", "kube-system", "patch", "lease", program, "--type=merge", "-p", `{"spec":{"holderIdentity":""}}`)
+		h.awaitOther(t, holder)
+		eventually(t, followed, func() error {
+			if l.pids(t, node(holder))[program] == pid {
+				return fmt.Errorf("%s of %s is still there", program, node(holder))
+			}
+			if left := l.faults(t); len(left) != 0 {
+				return fmt.Errorf("nothing stands still, and there is %+v", left)
+			}
+			return nil
+		})
+	}
+	l.awaitReady(t)
+}
+
 // TestLeaderMove moves each lead to a server that does not lead, from the host and
 // from a node.
 func TestLeaderMove(t *testing.T) {
