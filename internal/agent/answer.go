@@ -41,9 +41,16 @@ func readAnswer(resp *http.Response, limit int64, out any) error {
 	}
 	var refused Refusal
 	if json.Unmarshal(withoutControls(text), &refused) != nil || refused.What == "" {
-		return fmt.Errorf("it answers %d %s", resp.StatusCode, http.StatusText(resp.StatusCode))
+		return statusError(resp.StatusCode)
 	}
 	return refused.problem()
+}
+
+// statusError is an answer that is neither a success nor a Refusal, by its status code.
+type statusError int
+
+func (e statusError) Error() string {
+	return fmt.Sprintf("it answers %d %s", int(e), http.StatusText(int(e)))
 }
 
 // withoutControls is valid JSON with a question mark for each character that a terminal would obey, but for \n and \t.

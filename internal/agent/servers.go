@@ -3,6 +3,7 @@ package agent
 import (
 	"context"
 	"errors"
+	"net/http"
 	"strings"
 	"time"
 
@@ -18,6 +19,8 @@ type Servers struct {
 	But string
 	// Patience with each; 0 leaves it to the context.
 	Patience time.Duration
+	// Optional has a server count as having done it that does not know the path: one of an older version.
+	Optional bool
 	// Accept, unless it is nil, is called when an answer has been read. Its error counts as that server's failure.
 	Accept func() error
 }
@@ -35,6 +38,9 @@ func (s Servers) Call(ctx context.Context, path string, in, out any) error {
 			continue
 		}
 		err := s.one(ctx, n, path, in, out)
+		if s.Optional && errors.Is(err, statusError(http.StatusNotFound)) {
+			return nil
+		}
 		problem, told := errors.AsType[*cluster.Problem](err)
 		if err == nil || told && (problem.ExitCode() == cluster.ExitRefused || problem.ExitCode() == cluster.ExitUsage) {
 			return err

@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/http/httptrace"
+	"sync/atomic"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -67,12 +69,14 @@ func rebuild(ctx context.Context, t target, node cluster.Node) error {
 	}
 	limited, cancel := context.WithTimeout(ctx, rebuildCall)
 	defer cancel()
+	var sent atomic.Bool
+	limited = httptrace.WithClientTrace(limited, &httptrace.ClientTrace{WroteHeaders: func() { sent.Store(true) }})
 	err = agents.Call(limited, node.Address, membership.RebuildPath, struct{}{}, nil)
 	if _, refused := errors.AsType[*cluster.Problem](err); err == nil || refused {
 		return err
 	}
-	if limited.Err() != nil { // an agent that has the order carries it out, whoever waits for that
-		return &cluster.Problem{What: node.Name + " may get a new member all the same", Do: "kuorum etcd status", Exit: cluster.ExitTimeout, GoesOn: true}
+	if sent.Load() { // an agent that has the order carries it out, whoever waits for that; or the next one does
+		return &cluster.Problem{What: node.Name + " may get a new member all the same", Why: agent.Explain(err), Do: "kuorum etcd status", Exit: cluster.ExitTimeout, GoesOn: true}
 	}
 	return &cluster.Problem{
 		What: "the agent of " + node.Name + " does not do it", Why: agent.Explain(err),

@@ -112,8 +112,7 @@ func TestNoKeysForEtcdNodes(t *testing.T) {
 func TestSweepEtcdApart(t *testing.T) {
 	t.Parallel()
 	w := newWorldApart(t, 1, 2)
-	other := *w.service
-	other.Self = "cp2"
+	other := Service{Self: "cp2", Register: w.service.Register, Etcd: w.service.Etcd, Apart: true, Log: w.service.Log}
 	for _, turn := range []struct {
 		service *Service
 		want    bool

@@ -12,23 +12,24 @@ import (
 
 // Paths of the agents' API that this package is behind.
 const (
-	CheckPath    = "/v1/join/check"    // POST Request, answers Plan; with a token
-	JoinPath     = "/v1/join"          // POST Request, answers Admission; with a token
-	CancelPath   = "/v1/join/cancel"   // POST Request; with a token
-	ProgressPath = "/v1/join/progress" // POST Report, answers Progress; as a node
-	SpecPath     = "/v1/cluster"       // GET, answers a cluster.Spec; as a node
-	LookPath     = "/v1/cluster/look"  // POST; this balancer asks for cluster.yaml now; as a server, itself or an administrator
-	GonePath     = "/v1/cluster/gone"  // GET with Removal.Query, answers Register.Gone of that name; as a node
-	WithdrawPath = "/v1/withdraw"      // POST; this node is about to be removed, and leaves the virtual routers; as a server, itself or an administrator
-	RemovePath   = "/v1/nodes/remove"  // POST Removal, answers Removed; GET with Removal.Query: what that would do; as a server or an administrator
-	TokensPath   = "/v1/tokens"        // GET, answers []Token; POST TokenOrder, answers NewToken; as a server or an administrator
-	LeftPath     = "/v1/left"          // POST LeftReport: the components of a removed server have stopped, but for etcd; as that server
-	RenewPath    = "/v1/renew"         // POST Renewal, answers an Admission without secrets; as that node
-	RejoinPath   = "/v1/rejoin"        // POST RejoinRequest, answers a component.InitialCluster; as that node
-	RebuildPath  = "/v1/rebuild"       // POST; this very node gets a new member in place of its own; as itself, a server or an administrator
-	LeavePath    = "/v1/leave"         // POST; stops this very node and puts it away, without a word to the others; as itself or an administrator
-	MarksPath    = "/v1/etcd/marks"    // GET, answers []datadir.Mark, as the node's own member has them; as a node
-	RevokePath   = "/v1/tokens/revoke" // POST TokenID; as a server or an administrator
+	CheckPath     = "/v1/join/check"    // POST Request, answers Plan; with a token
+	JoinPath      = "/v1/join"          // POST Request, answers Admission; with a token
+	CancelPath    = "/v1/join/cancel"   // POST Request; with a token
+	ProgressPath  = "/v1/join/progress" // POST Report, answers Progress; as a node
+	SpecPath      = "/v1/cluster"       // GET, answers a cluster.Spec; as a node
+	LookPath      = "/v1/cluster/look"  // POST; this balancer asks for cluster.yaml now; as a server, itself or an administrator
+	GonePath      = "/v1/cluster/gone"  // GET with Removal.Query, answers Register.Gone of that name; as a node
+	WithdrawPath  = "/v1/withdraw"      // POST; this node is about to be removed, and leaves the virtual routers; as a server, itself or an administrator
+	RemovePath    = "/v1/nodes/remove"  // POST Removal, answers Removed; GET with Removal.Query: what that would do; as a server or an administrator
+	TokensPath    = "/v1/tokens"        // GET, answers []Token; POST TokenOrder, answers NewToken; as a server or an administrator
+	LeftPath      = "/v1/left"          // POST LeftReport: the components of a removed server have stopped, but for etcd; as that server
+	RenewPath     = "/v1/renew"         // POST Renewal, answers an Admission without secrets; as that node
+	RejoinPath    = "/v1/rejoin"        // POST RejoinRequest, answers a component.InitialCluster; as that node
+	MayRejoinPath = "/v1/rejoin/may"    // POST RejoinRequest: refuses as RejoinPath would, and changes nothing; as that node
+	RebuildPath   = "/v1/rebuild"       // POST; this very node gets a new member in place of its own; as itself, a server or an administrator
+	LeavePath     = "/v1/leave"         // POST; stops this very node and puts it away, without a word to the others; as itself or an administrator
+	MarksPath     = "/v1/etcd/marks"    // GET, answers []datadir.Mark, as the node's own member has them; as a node
+	RevokePath    = "/v1/tokens/revoke" // POST TokenID; as a server or an administrator
 )
 
 // Request is what a machine says of itself that wants to join.

@@ -31,26 +31,13 @@ const (
 // data it has lost or cannot trust: the old one is removed, a learner is added,
 // and the node's agent takes it from there as after a join. The quorum is
 // guarded as for a removal. It works while the alarm CORRUPT of that member
-// stops all writes.
+// stops all writes. One call waits for the other: two that both find all voters well would leave one of three. Calls
+// at two servers know nothing of each other.
 func (s *Service) Rejoin(ctx context.Context, r RejoinRequest) (component.InitialCluster, error) {
-	disk, err := Read(s.Dir) // etcd answers no reads during the alarm
+	s.rejoining.Lock()
+	defer s.rejoining.Unlock()
+	node, err := s.MayRejoin(ctx, r)
 	if err != nil {
-		return component.InitialCluster{}, err
-	}
-	node, ok := disk.Spec.Node(r.Name)
-	if !ok || !disk.Spec.HasMember(node) || r.Name == s.Self {
-		return component.InitialCluster{}, &cluster.Problem{
-			What: fmt.Sprintf("%s is no other node of this cluster with a member of etcd", r.Name), Exit: cluster.ExitUsage,
-		}
-	}
-	if err := s.checkVoters(ctx, disk.Spec, node); err != nil {
-		return component.InitialCluster{}, err
-	}
-	sums, err := s.guard(ctx, disk.Spec, node, false)
-	if err != nil {
-		return component.InitialCluster{}, err
-	}
-	if err := s.mayReplace(ctx, node, sums); err != nil {
 		return component.InitialCluster{}, err
 	}
 	if err := s.removeMember(ctx, node); err != nil {
@@ -60,6 +47,28 @@ func (s *Service) Rejoin(ctx context.Context, r RejoinRequest) (component.Initia
 		return component.InitialCluster{}, err
 	}
 	return s.addAgain(ctx, node)
+}
+
+// MayRejoin is the node that Rejoin would give a new member now, or why it would not. It changes nothing.
+func (s *Service) MayRejoin(ctx context.Context, r RejoinRequest) (cluster.Node, error) {
+	disk, err := Read(s.Dir) // etcd answers no reads during the alarm
+	if err != nil {
+		return cluster.Node{}, err
+	}
+	node, ok := disk.Spec.Node(r.Name)
+	if !ok || !disk.Spec.HasMember(node) || r.Name == s.Self {
+		return cluster.Node{}, &cluster.Problem{
+			What: fmt.Sprintf("%s is no other node of this cluster with a member of etcd", r.Name), Exit: cluster.ExitUsage,
+		}
+	}
+	if err := s.checkVoters(ctx, disk.Spec, node); err != nil {
+		return cluster.Node{}, err
+	}
+	sums, err := s.guard(ctx, disk.Spec, node, false)
+	if err != nil {
+		return cluster.Node{}, err
+	}
+	return node, s.mayReplace(ctx, node, sums)
 }
 
 func (s *Service) mayReplace(ctx context.Context, node cluster.Node, sums Removed) error {
@@ -164,9 +173,20 @@ func (s *Service) addAgain(ctx context.Context, node cluster.Node) (component.In
 // AskRejoin asks a server, another one than self, to let self join again.
 func AskRejoin(ctx context.Context, agents *agent.Client, servers []cluster.Node, self string) (component.InitialCluster, error) {
 	var initial component.InitialCluster
-	others := agent.Servers{Client: agents, Nodes: servers, But: self, Patience: admitPatience}
-	err := others.Call(ctx, RejoinPath, RejoinRequest{Name: self}, &initial)
+	err := othersThan(self, agents, servers).Call(ctx, RejoinPath, RejoinRequest{Name: self}, &initial)
 	return initial, err
+}
+
+// AskMayRejoin is nil if AskRejoin would succeed now. Whatever its error, nothing has changed. A server of
+// a version that cannot be asked has no objection.
+func AskMayRejoin(ctx context.Context, agents *agent.Client, servers []cluster.Node, self string) error {
+	others := othersThan(self, agents, servers)
+	others.Optional = true
+	return others.Call(ctx, MayRejoinPath, RejoinRequest{Name: self}, nil)
+}
+
+func othersThan(self string, agents *agent.Client, servers []cluster.Node) agent.Servers {
+	return agent.Servers{Client: agents, Nodes: servers, But: self, Patience: admitPatience}
 }
 
 const (

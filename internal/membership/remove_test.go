@@ -2,6 +2,7 @@ package membership
 
 import (
 	"context"
+	"errors"
 	"net/http"
 	"slices"
 	"testing"
@@ -166,6 +167,26 @@ func TestRebuildTakenBackRemovesNobody(t *testing.T) {
 	}
 	if diff := cmp.Diff(w.spec, w.now(t)); diff != "" {
 		t.Error(diff)
+	}
+}
+
+// TestOneRebuildAtATime: the second finds the learner of the first, before it has removed anything.
+func TestOneRebuildAtATime(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, 3)
+	w.livesAsLeader(t)
+	cp1, _ := w.spec.Node("cp1")
+	must(t, Disk{Spec: w.spec, Name: cp1.Name}.Write(w.service.Dir))
+	ended := make(chan error)
+	for _, name := range []string{"cp2", "cp3"} {
+		go func() {
+			_, err := w.service.Rejoin(within(t), RejoinRequest{Name: name})
+			ended <- err
+		}()
+	}
+	wants(t, errors.Join(<-ended, <-ended), cluster.ExitRefused, "is new itself")
+	if _, urls := w.left(t); len(urls) != 2 {
+		t.Errorf("the members are %q", urls)
 	}
 }
 

@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"kuorum/internal/agent"
@@ -45,6 +46,8 @@ type Service struct {
 	// DeleteNode removes the Kubernetes object of a node; one that is not
 	// there is no error.
 	DeleteNode func(ctx context.Context, name string) error
+
+	rejoining sync.Mutex // from the look at the members until the learner is there
 }
 
 // Check tells a machine whether it would be let in, and whom it must reach. It

@@ -97,7 +97,7 @@ func TestWhoMayCallAnEtcdNode(t *testing.T) {
 			t.Errorf("%s: rebuild answers %d, want %d: %.200s", caller.name, code, caller.want, said)
 		}
 	}
-	for _, path := range []string{membership.JoinPath, membership.RemovePath, membership.TokensPath, membership.RenewPath, membership.RejoinPath} {
+	for _, path := range []string{membership.JoinPath, membership.RemovePath, membership.TokensPath, membership.RenewPath, membership.RejoinPath, membership.MayRejoinPath} {
 		if code, said := r.call(t, &admin, http.MethodPost, path, nothing{}); code != http.StatusNotFound {
 			t.Errorf("an etcd node answers %s with %d: %.200s", path, code, said)
 		}
@@ -125,6 +125,7 @@ func TestAnEtcdNodeIsNoServer(t *testing.T) {
 		{membership.TokensPath, membership.TokenOrder{Role: "server", Life: cluster.Duration(time.Hour)}},
 		{membership.RemovePath, membership.Removal{Name: "w1"}},
 		{membership.RejoinPath, membership.RejoinRequest{Name: "cp2"}},
+		{membership.MayRejoinPath, membership.RejoinRequest{Name: "cp2"}},
 		{membership.RenewPath, membership.Renewal{Name: "w1"}},
 		{membership.LeftPath, membership.LeftReport{Name: "cp2"}},
 	} {

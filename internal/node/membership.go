@@ -80,11 +80,18 @@ func (s *server) memberAPI(mux *http.ServeMux) {
 		}
 		return nothing{}, s.members.Left(r.Context(), in)
 	}))
+	notItsMember := &cluster.Problem{What: "a node asks for its own member only", Exit: cluster.ExitRefused}
 	mux.HandleFunc("POST "+membership.RejoinPath, serve(func(r *http.Request, in membership.RejoinRequest) (component.InitialCluster, error) {
 		if !isNode(r, s.spec.Load(), in.Name) {
-			return component.InitialCluster{}, &cluster.Problem{What: "a node asks for its own member only", Exit: cluster.ExitRefused}
+			return component.InitialCluster{}, notItsMember
 		}
 		return s.members.Rejoin(r.Context(), in)
+	}))
+	mux.HandleFunc("POST "+membership.MayRejoinPath, serve(func(r *http.Request, in membership.RejoinRequest) (cluster.Node, error) {
+		if !isNode(r, s.spec.Load(), in.Name) {
+			return cluster.Node{}, notItsMember
+		}
+		return s.members.MayRejoin(r.Context(), in)
 	}))
 	mux.HandleFunc("POST "+relocation.ArrivedPath, serve(s.arrive))
 	mux.HandleFunc("GET "+membership.TokensPath, serve(func(r *http.Request, _ nothing) ([]membership.Token, error) {
@@ -216,15 +223,22 @@ func (a *Agent) rebuild(ctx context.Context) (nothing, error) {
 		return nothing{}, &cluster.Problem{What: a.machine.Node.Name + " gets a new member already", Do: "kuorum etcd members", Exit: cluster.ExitRefused}
 	}
 	defer a.rebuilding.Unlock()
+	// An order that is noted is repeated until it succeeds, perhaps when the member is well again.
+	if err := membership.AskMayRejoin(ctx, a.agents, a.spec.Load().Servers(), a.machine.Node.Name); err != nil {
+		return nothing{}, err
+	}
 	if err := membership.NoteRejoin(a.etc); err != nil {
 		return nothing{}, err
 	}
 	// Who has asked may go: once its member is removed the node needs the new one.
 	whole, err := a.replaceMember(context.WithoutCancel(ctx))
 	if whole {
-		err = errors.Join(err, membership.ForgetRejoin(a.etc))
+		return nothing{}, errors.Join(err, membership.ForgetRejoin(a.etc))
 	}
-	return nothing{}, err
+	if err != nil {
+		return nothing{}, &cluster.Problem{What: a.machine.Node.Name + " has no new member yet, and goes on asking for one", Err: err, Do: "kuorum etcd status", Exit: cluster.ExitNoQuorum}
+	}
+	return nothing{}, nil
 }
 
 // replaceMember tells whether the old member is whole where a server refuses: it may have been removed before that, and

@@ -206,6 +206,11 @@ func (r *routes) start(t *testing.T, web *httptest.Server) {
 	t.Cleanup(web.Close)
 }
 
+// mayRejoin has servers say whether they would replace a member.
+func mayRejoin(servers *http.ServeMux, answer error) {
+	servers.HandleFunc("POST "+membership.MayRejoinPath, serve(func(*http.Request, membership.RejoinRequest) (nothing, error) { return nothing{}, answer }))
+}
+
 // TestInterruptedRebuild: an agent that ends before the old member's data is away leaves the order to the next.
 func TestInterruptedRebuild(t *testing.T) {
 	t.Parallel()
@@ -216,7 +221,7 @@ func TestInterruptedRebuild(t *testing.T) {
 	others.HandleFunc("POST "+membership.RejoinPath, serve(func(*http.Request, membership.RejoinRequest) (component.InitialCluster, error) {
 		return want, nil
 	}))
-	r.start(t, web)
+	r.start(t, web) // as servers of an older version, which cannot be asked whether they would
 	if _, err := r.agent.rebuild(t.Context()); err != nil {
 		t.Fatal(err)
 	}
@@ -254,11 +259,31 @@ func TestLearnerTakenBack(t *testing.T) {
 // TestRebuildWithoutAnswer: a server may have removed the old member before it has lost its power.
 func TestRebuildWithoutAnswer(t *testing.T) {
 	t.Parallel()
-	web := httptest.NewUnstartedServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }))
+	others := http.NewServeMux()
+	others.HandleFunc("POST "+membership.RejoinPath, func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) })
+	mayRejoin(others, nil)
+	web := httptest.NewUnstartedServer(others)
 	r := astray(t, web.Listener.Addr())
 	r.start(t, web)
-	if _, err := r.agent.rebuild(t.Context()); err == nil || !membership.Rejoins(r.agent.etc) {
-		t.Errorf("nobody will finish it: %v", err)
+	if _, err := r.agent.rebuild(t.Context()); err == nil || !strings.Contains(err.Error(), "goes on asking") || !membership.Rejoins(r.agent.etc) {
+		t.Errorf("nobody will finish it, or nobody is told: %v", err)
+	}
+}
+
+// TestRebuildThatCannotBeginIsForgotten: else it would take the member when the cluster, and that with it, is well again.
+func TestRebuildThatCannotBeginIsForgotten(t *testing.T) {
+	t.Parallel()
+	for _, code := range []int{cluster.ExitRefused, cluster.ExitNoQuorum} {
+		answer := &cluster.Problem{What: "cp2 is off", Exit: code}
+		others := http.NewServeMux()
+		others.HandleFunc("POST "+membership.RejoinPath, serve(func(*http.Request, membership.RejoinRequest) (nothing, error) { return nothing{}, answer }))
+		mayRejoin(others, answer)
+		web := httptest.NewUnstartedServer(others)
+		r := astray(t, web.Listener.Addr())
+		r.start(t, web)
+		if _, err := r.agent.rebuild(t.Context()); err == nil || !strings.Contains(err.Error(), answer.What) || membership.Rejoins(r.agent.etc) {
+			t.Errorf("exit code %d: it is noted: %v; %v", code, membership.Rejoins(r.agent.etc), err)
+		}
 	}
 }
 
