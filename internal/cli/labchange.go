@@ -207,29 +207,42 @@ and removes its disk.`,
 			r.name = args[0]
 			stopped := step.Step{Name: "wait until " + r.name + " has stopped", Do: func(ctx context.Context) error { return l.WaitLeft(ctx, r.name) }}
 			last := step.Step{Name: "remove machine " + r.name, Do: func(ctx context.Context) error { return l.RemoveMachine(ctx, r.name) }}
-			if !inCluster(cmd.Context(), t, r.name) {
-				if r.dryRun {
-					return a.printSteps([]step.Step{last})
-				}
-				return step.Run(cmd.Context(), []step.Step{last}, a.newProgress())
+			steps, listed := beforeMachineGoes(cmd.Context(), t, r)
+			if listed {
+				return a.remove(cmd.Context(), t, r, stopped, last)
 			}
-			return a.remove(cmd.Context(), t, r, stopped, last)
+			if r.dryRun {
+				return a.printSteps(append(steps, last))
+			}
+			return step.Run(cmd.Context(), append(steps, last), a.newProgress())
 		},
 	}
 	r.flags(cmd)
 	return cmd
 }
 
-// inCluster tells whether the cluster has a node of that name. Its machine may
+// beforeMachineGoes tells whether the cluster has a node of that name, and if not, what is left to do. Its machine may
 // say otherwise: its join was taken back while it was off, or its disk was
 // wiped. When no server can tell, the machine is believed.
-func inCluster(ctx context.Context, t target, name string) bool {
+func beforeMachineGoes(ctx context.Context, t target, r removal) (steps []step.Step, listed bool) {
 	limited, cancel := context.WithTimeout(ctx, callPatience)
 	defer cancel()
 	var spec cluster.Spec
-	if err := t.call(limited, membership.SpecPath, nil, &spec, name); err != nil {
-		spec = *t.spec
+	if err := t.call(limited, membership.SpecPath, nil, &spec, r.name); err != nil {
+		_, listed = t.spec.Node(r.name)
+		return nil, listed
 	}
-	_, ok := spec.Node(name)
-	return ok
+	if _, listed = spec.Node(r.name); listed {
+		return nil, true
+	}
+	// A removal strikes the name first: the member may vote still, and be needed for the quorum.
+	return []step.Step{{Name: "end the removal of " + r.name + ", if one was interrupted", Do: func(ctx context.Context) error {
+		limited, cancel := context.WithTimeout(ctx, r.timeout)
+		defer cancel()
+		err := orderRemoval(limited, t, r)
+		if p, ok := errors.AsType[*cluster.Problem](err); ok && p.ExitCode() == cluster.ExitUsage {
+			return nil // nothing is known of it
+		}
+		return err
+	}}}, false
 }

@@ -23,6 +23,7 @@ import (
 	"kuorum/internal/cluster"
 	"kuorum/internal/membership"
 	"kuorum/internal/pki"
+	"kuorum/internal/step"
 )
 
 func TestNextName(t *testing.T) {
@@ -243,5 +244,47 @@ func TestNothingRuns(t *testing.T) {
 	}
 	if err := nothingRuns(records); err == nil || !strings.Contains(err.Error(), "etcd runs") {
 		t.Errorf("it runs: %v", err)
+	}
+}
+
+// TestMachineStaysUntilItsRemovalHasEnded: one that is struck from cluster.yaml may be one of two voters still.
+func TestMachineStaysUntilItsRemovalHasEnded(t *testing.T) {
+	t.Parallel()
+	for name, test := range map[string]struct {
+		answer error
+		goes   bool
+	}{
+		"it ends now":     {nil, true},
+		"there is none":   {&cluster.Problem{What: "no such node", Exit: cluster.ExitUsage}, true},
+		"it does not end": {&cluster.Problem{What: "etcd keeps the member"}, false},
+	} {
+		f := newFakeServers(t, "cp1")
+		ordered := false
+		f.does = func(_ string, r *http.Request) (any, error) {
+			if r.URL.Path == membership.SpecPath {
+				return cluster.New("demo", 1, 0) // without cp2
+			}
+			ordered = r.Method == http.MethodPost && r.URL.Path == membership.RemovePath
+			return struct{}{}, test.answer
+		}
+		a, _, _ := testApp(t, nil)
+		steps, listed := beforeMachineGoes(t.Context(), f.target, removal{name: "cp2", timeout: time.Minute})
+		if err := step.Run(t.Context(), steps, a.newProgress()); listed || !ordered || (err == nil) != test.goes {
+			t.Errorf("%s: listed %v, ordered %v: %v", name, listed, ordered, err)
+		}
+	}
+}
+
+// TestRebuildThatWasHeardMayGoOn: an agent notes the order on its disk, and the next one carries it out.
+func TestRebuildThatWasHeardMayGoOn(t *testing.T) {
+	t.Parallel()
+	f := newFakeServers(t, "cp1")
+	f.does = func(string, *http.Request) (any, error) { panic(http.ErrAbortHandler) }
+	for name, goesOn := range map[string]bool{"cp1": true, "cp2": false} {
+		n, _ := f.target.spec.Node(name)
+		err := rebuild(t.Context(), f.target, n)
+		if p, ok := errors.AsType[*cluster.Problem](err); !ok || p.GoesOn != goesOn {
+			t.Errorf("%s: %v", name, err)
+		}
 	}
 }
