@@ -23,6 +23,9 @@ const (
 	nodePatience = 3 * time.Minute
 	// orderPatience bounds the writing of a node's files, and the parting from its API server's clients.
 	orderPatience = 30*time.Second + parting.Patient
+	// podsLearn is how long pods take to trust another authority: kubelet renews their files within 90 s, and
+	// client-go (since 1.36, ClientsAllowCARotation) reads them again after 5 minutes.
+	podsLearn = 7 * time.Minute
 )
 
 // caRotation replaces the authorities. It keeps nothing: how far it is, it reads
@@ -31,7 +34,9 @@ type caRotation struct {
 	app     *app
 	look    func(context.Context) (target, []cluster.NodeReport, error)
 	sync    func(context.Context) error // brings this host's own copies up to date; nil where there are none
+	call    string                      // how kuorum is called for this cluster; empty: by its name alone
 	until   string
+	podWait time.Duration // before the first node signs
 	tokens  time.Duration // that the old key has signed: how long they count on
 	timeout time.Duration
 	settle  time.Duration // for which it looks before it is refused because not all is well
@@ -56,7 +61,8 @@ service accounts, in three phases, each on all nodes before the next begins:
 Programs that do not read authorities again are restarted, on one node at a time, and the next one waits until all is
 well again. Pods are not restarted. What was interrupted goes on when it is run again, where it was.
 
-Pods that speak to the API and read its authority only when they start must be restarted between trust and sign: stop
+Before sign it waits for 7 minutes, in which pods learn of the new authority; --pod-wait 0 where none speaks to the API.
+Those that read the authority only when they start, as with client-go before 1.36, must be restarted before sign: stop
 there with --until trust, and once kube-root-ca.crt has two authorities, restart them, then run it again. Kubeconfigs
 that people copied hold the old authorities: fetch them anew before the old ones are forgotten (--until sign). Join
 tokens end, since they pin the old authority. The key of secrets at rest stays.
@@ -78,7 +84,8 @@ several and one etcd node, twice.`,
 	}
 	cmd.Flags().StringVar(&c.until, "until", string(keyring.PhaseForget), "stop after this phase: trust, sign or forget")
 	cmd.Flags().DurationVar(&c.tokens, "old-tokens", keyring.TokenLife, "how long service accounts' tokens of the old key still count once it is forgotten; 0: not at all")
-	cmd.Flags().DurationVar(&c.timeout, "timeout", 30*time.Minute, "give up after this long")
+	cmd.Flags().DurationVar(&c.podWait, "pod-wait", podsLearn, "how long pods get to learn of the new authority before API servers show it")
+	cmd.Flags().DurationVar(&c.timeout, "timeout", 30*time.Minute, "give up after this long, beside the wait for pods")
 	cmd.Flags().BoolVar(&c.dryRun, "dry-run", false, "print the steps and do nothing")
 	err := cmd.RegisterFlagCompletionFunc("until", cobra.FixedCompletions([]string{"trust", "sign", "forget"}, cobra.ShellCompDirectiveNoFileComp))
 	if err != nil {
@@ -94,7 +101,10 @@ func (c *caRotation) run(ctx context.Context) error {
 	if c.tokens < 0 {
 		return usage("--old-tokens is %v: tokens cannot have ended before now", c.tokens)
 	}
-	ctx, cancel := context.WithTimeout(ctx, c.timeout)
+	if c.podWait < 0 {
+		return usage("--pod-wait is %v: 0 is no wait", c.podWait)
+	}
+	ctx, cancel := context.WithTimeout(ctx, c.timeout+c.podWait)
 	defer cancel()
 	if err := c.connect(); err != nil {
 		return err
@@ -107,45 +117,11 @@ func (c *caRotation) run(ctx context.Context) error {
 	if c.dryRun {
 		return c.app.printSteps(steps)
 	}
-	again := "kuorum certs rotate-ca"
-	if c.tokens != keyring.TokenLife {
-		again += fmt.Sprintf(" --old-tokens %v", c.tokens)
-	}
 	if err := step.Run(ctx, steps, c.report); err != nil {
-		return c.failure(err, again)
+		return c.failure(err)
 	}
-	c.tellRest(again)
+	c.tellRest()
 	return nil
-}
-
-// failure is that of a step, with what is left to do. Where old tokens may still have to be shortened, that takes another run in any case.
-func (c *caRotation) failure(err error, again string) error {
-	if !c.ended || c.resumed && c.tokens < keyring.TokenLife {
-		c.app.talk("to go on: %s\n", again)
-		return err
-	}
-	ended := &cluster.Problem{
-		What: "the authorities are replaced, and the last step was not seen to its end", Err: err,
-		Do: "kuorum status --wait    (another rotate-ca would replace them once more)", GoesOn: true,
-	}
-	if cause, ok := errors.AsType[*cluster.Problem](err); ok {
-		ended.Exit = cause.Exit
-	}
-	return ended
-}
-
-// tellRest says what a run that has come to its end leaves to do.
-func (c *caRotation) tellRest(again string) {
-	if keyring.Phase(c.until) != keyring.PhaseForget {
-		c.app.talk("the old authorities are still trusted; to go on: %s\n", again)
-		return
-	}
-	if c.tokens > 0 {
-		c.app.talk("service accounts' tokens of the old key count until %s; those in Secrets must be made anew\n", time.Now().Add(c.tokens).Format(time.DateTime))
-	}
-	if c.resumed {
-		c.app.talk("the new authorities were made before this run: a server that was lost or broken into since has their keys. In that case, once more: %s\n", again)
-	}
 }
 
 // connect finds the cluster. It is looked at with new eyes each time: its nodes
@@ -165,6 +141,11 @@ func (c *caRotation) connect() error {
 	if err != nil {
 		return err
 	}
+	store, err := c.app.store()
+	if err != nil {
+		return err
+	}
+	c.call = c.app.callOf(store, l.Name)
 	c.sync = func(context.Context) error {
 		if err := l.FollowAuthorities(time.Now()); err != nil {
 			return err
@@ -208,10 +189,23 @@ func (c *caRotation) steps(ctx context.Context) ([]step.Step, error) {
 	phases := keyring.Phases()
 	last := slices.Index(phases, keyring.Phase(c.until))
 	for at := slices.Index(phases, next); at <= last; at++ {
+		if phases[at] == keyring.PhaseSign && len(waiting) == len(order) && c.podWait > 0 {
+			steps = append(steps, step.Step{Name: fmt.Sprintf("give pods %v to learn of the new authority (--pod-wait)", c.podWait), Do: c.awaitPods})
+		}
 		steps = append(steps, c.phaseSteps(phases[at], waiting)...)
 		waiting = order
 	}
 	return steps, nil
+}
+
+// awaitPods goes by the clock: nothing tells what a program in a pod has read.
+func (c *caRotation) awaitPods(ctx context.Context) error {
+	select {
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	case <-time.After(c.podWait):
+		return nil
+	}
 }
 
 // phaseSteps ends join tokens before the last node signs by the new authorities:
@@ -291,18 +285,24 @@ func command(ctx context.Context, t target, n cluster.Node, path string, in any)
 	}
 	return &cluster.Problem{
 		What: "the agent of " + n.Name + " does not do it", Why: agent.Explain(err),
-		Do: "kuorum status, then kuorum certs rotate-ca again: it goes on where it is", Exit: cluster.ExitNoQuorum,
+		Do: "kuorum status, then the same command again: it goes on where it is", Exit: cluster.ExitNoQuorum,
 	}
+}
+
+// survey is how far the nodes are, once all of them answer.
+func (c *caRotation) survey(ctx context.Context) (target, keyring.Rotation, error) {
+	t, reports, err := c.well(ctx, "")
+	if err != nil {
+		return t, keyring.Rotation{}, err
+	}
+	r, err := keyring.Survey(t.spec.Spec.Nodes, reports)
+	return t, r, err
 }
 
 // move brings a node into a phase, unless it is there, and waits until all is
 // well again.
 func (c *caRotation) move(ctx context.Context, phase keyring.Phase, n cluster.Node) error {
-	t, reports, err := c.look(ctx)
-	if err != nil {
-		return err
-	}
-	r, err := keyring.Survey(t.spec.Spec.Nodes, reports)
+	t, r, err := c.survey(ctx)
 	if err != nil {
 		return err
 	}
@@ -310,7 +310,8 @@ func (c *caRotation) move(ctx context.Context, phase keyring.Phase, n cluster.No
 	if present != phase || !slices.ContainsFunc(waiting, func(other cluster.Node) bool { return other.Name == n.Name }) {
 		return nil // it is further, or no node any more
 	}
-	if t, reports, err = c.well(ctx, n.Name); err != nil {
+	t, reports, err := c.well(ctx, n.Name)
+	if err != nil {
 		return err
 	}
 	from, _ := t.spec.Node(r.From)
@@ -350,7 +351,7 @@ func (c *caRotation) await(ctx context.Context, name string, before time.Time) e
 			}
 			return &cluster.Problem{
 				What: name + " is not well again in time", Err: err,
-				Do: "kuorum status, then kuorum certs rotate-ca again: it goes on where it is", Exit: cluster.ExitTimeout,
+				Do: "kuorum status, then the same command again: it goes on where it is", Exit: cluster.ExitTimeout,
 			}
 		case <-tick.C:
 		}
@@ -362,11 +363,7 @@ func (c *caRotation) await(ctx context.Context, name string, before time.Time) e
 func (c *caRotation) complete(ctx context.Context, phase keyring.Phase) error {
 	phases := keyring.Phases()
 	for last := ""; ; {
-		t, reports, err := c.look(ctx)
-		if err != nil {
-			return err
-		}
-		r, err := keyring.Survey(t.spec.Spec.Nodes, reports)
+		t, r, err := c.survey(ctx)
 		if err != nil {
 			return err
 		}

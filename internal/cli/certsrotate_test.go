@@ -216,6 +216,58 @@ func TestRotateWithAgents(t *testing.T) {
 	}
 }
 
+// TestPodsGetTheirTime: until they have read the new authority they would trust no API server.
+func TestPodsGetTheirTime(t *testing.T) {
+	t.Parallel()
+	r := newRotating(t)
+	r.podWait = 300 * time.Millisecond
+	at := map[string]time.Time{}
+	r.fails = func(order string) error {
+		if at[order] = time.Now(); order == "sign cp3" {
+			return errors.New("its disk is full")
+		}
+		return nil
+	}
+	if err := r.rotate(t); err == nil || at["sign cp2"].Sub(at["trust w1"]) < r.podWait {
+		t.Errorf("the orders came at %v: %v", at, err)
+	}
+	steps, err := r.steps(t.Context())
+	if all := strings.Join(names(steps), "\n"); err != nil || strings.Contains(all, "give pods") {
+		t.Errorf("a server signs already, and the steps are\n%s\n%v", all, err)
+	}
+}
+
+// TestRotationGoesOnAsItBegan: a line that is pasted must reach no other cluster, and no phase that was not asked for.
+func TestRotationGoesOnAsItBegan(t *testing.T) {
+	t.Parallel()
+	a, _, talk := testApp(t, nil)
+	c := caRotation{app: a, call: "kuorum -c b", until: "trust", tokens: keyring.TokenLife, podWait: podsLearn}
+	_ = c.failure(errors.New("its disk is full"))
+	c.tellRest()
+	want := "to go on: kuorum -c b certs rotate-ca --until trust\nthe old authorities are still trusted; to go on: kuorum -c b certs rotate-ca\n"
+	if got := talk(); got != want {
+		t.Errorf("it says %q", got)
+	}
+}
+
+// TestRotationBearsLateAnswers: every third look misses a worker.
+func TestRotationBearsLateAnswers(t *testing.T) {
+	t.Parallel()
+	r := newRotating(t)
+	r.until, r.settle = "trust", time.Minute
+	look, looks := r.look, 0
+	r.look = func(ctx context.Context) (target, []cluster.NodeReport, error) {
+		t, reports, err := look(ctx)
+		if looks++; looks%3 == 0 {
+			reports[3].Status, reports[3].Error = nil, "no answer"
+		}
+		return t, reports, err
+	}
+	if err := r.rotate(t); err != nil {
+		t.Error(err)
+	}
+}
+
 // TestRotationThatFailsAtItsEnd must not be run again: it would begin anew, and end the kubeconfigs that people have just fetched.
 func TestRotationThatFailsAtItsEnd(t *testing.T) {
 	t.Parallel()
@@ -235,7 +287,7 @@ func TestRotationThatFailsAtItsEnd(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		err = r.failure(step.Run(ctx, steps, r.report), "it")
+		err = r.failure(step.Run(ctx, steps, r.report))
 		if problem, ok := errors.AsType[*cluster.Problem](err); err == nil || (ok && problem.GoesOn) != ended {
 			t.Errorf("interrupted after %s: %v", last, err)
 		}
@@ -257,7 +309,7 @@ func TestResumedRotationSaysSo(t *testing.T) {
 		if _, err := r.steps(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-		if r.tellRest("it"); strings.Contains(talk(), "has their keys") != begun {
+		if r.tellRest(); strings.Contains(talk(), "has their keys") != begun {
 			t.Errorf("begun before: %v, and it says %q", begun, talk())
 		}
 	}

@@ -133,7 +133,7 @@ func TestRotateAuthorities(t *testing.T) {
 // restart programs still.
 func (l *lab) rotate(t *testing.T, args ...string) {
 	t.Helper()
-	command := append([]string{"certs", "rotate-ca"}, args...)
+	command := append([]string{"certs", "rotate-ca", "--pod-wait", "0"}, args...)
 	l.onceWell(t, append(command, "--dry-run")...)
 	l.run(t, command...)
 }
