@@ -78,7 +78,7 @@ func (g *Guard) decide(old *cluster.OldData) {
 	}
 }
 
-// look compares the data with all marks. What cannot be read refuses nothing: of its
+// look compares the data with all marks. What cannot be read begins no refusal, and ends none: of its
 // log etcd says itself what is wrong.
 func (g *Guard) look(ctx context.Context) *cluster.OldData {
 	last, err := Last(g.Dir)
@@ -90,7 +90,10 @@ func (g *Guard) look(ctx context.Context) *cluster.OldData {
 	}
 	if err != nil {
 		g.Log.Warn("how old etcd's data is cannot be told", "error", err)
-		return nil
+		if _, err := os.Stat(g.Accept); err == nil {
+			return nil
+		}
+		return g.Old()
 	}
 	old := g.compare(ctx, last)
 	if old == nil {

@@ -211,6 +211,31 @@ func TestRefusedStaysRefusedWhileDataIsReplaced(t *testing.T) {
 	}
 }
 
+// TestRefusedStaysRefusedWhileDataIsUnreadable: the next read may succeed, and be etcd's.
+func TestRefusedStaysRefusedWhileDataIsUnreadable(t *testing.T) {
+	t.Parallel()
+	d := newDesk(t)
+	d.note(t, 200)
+	if d.May(t.Context()) == nil {
+		t.Fatal("older data is not refused")
+	}
+	log := filepath.Join(d.Dir, "member", "wal", first)
+	if err := errors.Join(os.Remove(log), os.Symlink(log, log)); err != nil {
+		t.Fatal(err)
+	}
+	d.decided = time.Time{}
+	if d.May(t.Context()) == nil {
+		t.Error("etcd may start")
+	}
+	if err := os.WriteFile(d.Accept, nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	d.decided = time.Time{}
+	if err := d.May(t.Context()); err != nil {
+		t.Errorf("its owner has taken it as it is: %v", err)
+	}
+}
+
 // TestGuardRefuses by its own mark or by another node's, asks for it once, says so
 // once, and takes it back when newer data is there.
 func TestGuardRefuses(t *testing.T) {
