@@ -27,12 +27,15 @@ type writeFunc func(path string, data []byte, mode fs.FileMode) error
 // Write replaces files below dir as one: a certificate and its key, or an
 // authority and all that it has signed. They are written down together first; a
 // machine that loses its power after that has them once Finish has run. Until
-// Write returns a reader may see some new and some old.
+// Write returns a reader may see some new and some old. It fails while an earlier one is not finished.
 func Write(dir string, files []pki.File) error { return write(dir, files, host.WriteFile) }
 
 func write(dir string, files []pki.File, put writeFunc) error {
 	if len(files) == 0 {
 		return nil
+	}
+	if _, err := os.Stat(filepath.Join(dir, pendingFile)); err == nil {
+		return fmt.Errorf("cannot write the node's certificates: those in %s are not in their places yet", filepath.Join(dir, pendingFile))
 	}
 	var all []pending
 	for _, f := range files {
