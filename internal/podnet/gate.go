@@ -11,6 +11,7 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"sync"
 	"time"
 
 	"kuorum/internal/component"
@@ -110,7 +111,18 @@ func (g Gate) listen(ctx context.Context) (net.Listener, error) {
 	return ln, nil
 }
 
+// awaitLoss blocks until somebody has removed the socket, or ctx ends.
+func (g Gate) awaitLoss(ctx context.Context) {
+	for ctx.Err() == nil {
+		if _, err := os.Stat(g.socket()); errors.Is(err, fs.ErrNotExist) {
+			return
+		}
+		pause(ctx, lookEvery)
+	}
+}
+
 // serve answers POST with a Sandbox: 200 when its pod may run, else why not yet. The path is the command of CNI.
+// It ends with ctx, or when the socket is gone.
 func (k *Keeper) serve(ctx context.Context, ln net.Listener) error {
 	server := &http.Server{ReadHeaderTimeout: holdBack, Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		var box Sandbox
@@ -127,7 +139,14 @@ func (k *Keeper) serve(ctx context.Context, ln net.Listener) error {
 			http.Error(w, err.Error(), http.StatusConflict)
 		}
 	})}
-	defer context.AfterFunc(ctx, func() { _ = server.Close() })()
+	ctx, cancel := context.WithCancel(ctx)
+	var closing sync.WaitGroup
+	defer closing.Wait() // the listener removes the socket of its name, which would be the next one
+	defer cancel()
+	closing.Go(func() {
+		k.Gate.awaitLoss(ctx)
+		_ = server.Close()
+	})
 	if err := server.Serve(ln); !errors.Is(err, http.ErrServerClosed) {
 		return fmt.Errorf("cannot answer new pods: %w", err)
 	}

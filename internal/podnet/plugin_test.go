@@ -131,6 +131,27 @@ func TestPodPassesTheGate(t *testing.T) {
 	}
 }
 
+// TestLostSocketComesBack: without it no pod would start until the agent does again.
+func TestLostSocketComesBack(t *testing.T) {
+	t.Parallel()
+	k, _ := newTestKeeper(t, newCluster(), &machine{})
+	ctx, cancel := context.WithTimeout(t.Context(), 3*lookEvery)
+	stopped := make(chan error, 1)
+	go func() { stopped <- k.Run(ctx) }()
+	for _, when := range []string{"at first", "after its socket was removed"} {
+		if out, err := (call{"ADD", "c1", podArgs, config}).run(ctx, k.Gate); err != nil {
+			t.Errorf("%s: %s: %v", when, out, err)
+		}
+		if err := os.Remove(k.Gate.socket()); err != nil {
+			t.Error(err)
+		}
+	}
+	cancel()
+	if err := <-stopped; err != nil {
+		t.Error(err)
+	}
+}
+
 // FuzzPlugin: whatever a runtime says, it gets JSON, and files are written in one directory only.
 func FuzzPlugin(f *testing.F) {
 	f.Add(podArgs, config)

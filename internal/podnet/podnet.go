@@ -103,7 +103,15 @@ func (k *Keeper) Run(ctx context.Context) error {
 	defer keeping.Wait()
 	defer cancel()
 	keeping.Go(func() { k.keep(ctx) })
-	return k.serve(ctx, ln)
+	for {
+		if err := k.serve(ctx, ln); err != nil || ctx.Err() != nil {
+			return err
+		}
+		k.Log.Warn("somebody has removed the socket at which new pods wait, it is made again")
+		if ln, err = k.Gate.listen(ctx); err != nil {
+			return fmt.Errorf("cannot listen for new pods again: %w", err)
+		}
+	}
 }
 
 // Err is why the kernel has other policies than the API has told of, or why new pods have been waiting for
