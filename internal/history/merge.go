@@ -139,7 +139,7 @@ func (f *folder) add(e *event) {
 	line := e.line()
 	if f.free != nil {
 		line.Nobody = cluster.Duration(e.At.Sub(f.free.At))
-		line.Why = cmp.Or(line.Why, f.free.why())
+		line.Why = cmp.Or(e.said[e.From], f.free.why(), line.Why) // who has missed the release may take it for a silence
 		if e.What == VIP {
 			line.Why = both(f.free.why(), e.why())
 		}

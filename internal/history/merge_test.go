@@ -60,6 +60,11 @@ func TestMerge(t *testing.T) {
 			by("cp1", gone, lead(9, Scheduler, "cp1", "", 1)),
 			by("cp1", order, lead(20, Scheduler, "cp1", "cp2", 3)),
 		}, []string{"0s scheduler >cp1  [cp1]", "8.9s scheduler cp1>cp1 cp1 gave it up [cp1 cp2]", "20s scheduler cp1>cp2 handed over by order [cp1]"}},
+		"one whose API server was behind has missed that it was given up": {[]Change{
+			by("cp1", died, lead(9, Scheduler, "cp1", "", 1)),
+			by("cp2", "", lead(9.5, Scheduler, "cp1", "cp2", 2)),
+			by("cp3", "cp1 had not renewed it for 24s", lead(9.5, Scheduler, "cp1", "cp2", 2)),
+		}, []string{"9.5s scheduler cp1>cp2 (500ms) its process died [cp1 cp2 cp3]"}},
 		"nobody has taken it": {[]Change{
 			by("cp1", died, lead(9, Scheduler, "cp1", "", 1)),
 		}, []string{"9s scheduler cp1> its process died [cp1]"}},
