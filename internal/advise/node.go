@@ -15,7 +15,7 @@ import (
 // on them.
 const (
 	ClockWarning  = time.Second
-	ClockCritical = 5 * time.Minute
+	ClockCritical = time.Minute // an API server that is further behind refuses tokens that another has just made
 )
 
 // Limits of certificates.
