@@ -173,6 +173,7 @@ func (a *app) labHost() (patient, error) {
 	if p.lab == nil {
 		return p, nil
 	}
+	p.need = l.Need(p.spec)
 	if _, running := l.Running(); running {
 		t := labTarget(l)
 		p.need, p.ask = doctor.RunningNeed("this lab"), &t

@@ -67,6 +67,12 @@ func LabNeed(spec *cluster.Spec) Need {
 	return need
 }
 
+// Less is the need of a lab of which so many machines have their disks already.
+func (n Need) Less(machines int) Need {
+	n.Free.Disk -= int64(machines) * machineDisk
+	return n
+}
+
 // taken is what a machine of that role takes of its host.
 func taken(role cluster.Role) (memory int64, inotify int) {
 	switch role {

@@ -99,17 +99,22 @@ func (k File) Current() (string, error) {
 	return config.current(), nil
 }
 
-// Has tells whether the file has a context of that name. One that does not exist
-// has none.
-func (k File) Has(name string) (bool, error) {
+// Server is the address of the file's cluster of that name; empty: it has none. A file that does not exist
+// has none, nor does a device.
+func (k File) Server(name string) (string, error) {
 	config, err := load(k.Path)
-	if errors.Is(err, os.ErrNotExist) {
-		return false, nil
+	if errors.Is(err, os.ErrNotExist) || special(k.Path) {
+		return "", nil
 	}
 	if err != nil {
-		return false, fmt.Errorf("cannot read %s: %w", k.Path, err)
+		return "", fmt.Errorf("cannot read %s: %w", k.Path, err)
 	}
-	return config.get(contexts, name) != nil, nil
+	if cluster := config.get(clusters, name); cluster != nil {
+		if server := value(cluster, "server"); server != nil {
+			return server.Value, nil
+		}
+	}
+	return "", nil
 }
 
 // load reads no device and no pipe: a write would put a file in its place.

@@ -223,8 +223,8 @@ func TestMergeIntoAnyFile(t *testing.T) {
 			if diff := cmp.Diff(wanted.AuthInfos[name], merged.AuthInfos[name], cmpopts.IgnoreFields(api.AuthInfo{}, "LocationOfOrigin")); diff != "" {
 				t.Errorf("the user (-want +got):\n%s", diff)
 			}
-			if has, err := k.Has(name); err != nil || !has {
-				t.Errorf("it has the context: %v, %v", has, err)
+			if server, err := k.Server(name); err != nil || server == "" {
+				t.Errorf("its server is %q: %v", server, err)
 			}
 			if current, err := k.Current(); err != nil || current != name || merged.CurrentContext != name {
 				t.Errorf("current context %q, %q: %v", current, merged.CurrentContext, err)

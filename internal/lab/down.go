@@ -13,6 +13,7 @@ import (
 	"syscall"
 	"time"
 
+	"kuorum/internal/cluster"
 	"kuorum/internal/host"
 	"kuorum/internal/kubeconfig"
 	"kuorum/internal/step"
@@ -146,12 +147,13 @@ func (d *Down) forget(context.Context) error {
 		return err
 	}
 	l := d.Store.lab(d.Name)
+	state := l.lastState(own)
 	var others error // they keep nobody from being rid of the lab
-	for _, path := range l.lastKubeconfigs(own) {
+	for _, path := range state.Kubeconfigs {
 		if path != own {
 			other := kubeconfig.File{Path: path, UID: -1, GID: -1} // it keeps its owner
-			others = errors.Join(others, other.Remove(l.Context()))
-		} else if err := d.KubeconfigFile.Remove(l.Context()); err != nil {
+			others = errors.Join(others, state.remove(other, l.Context()))
+		} else if err := state.remove(d.KubeconfigFile, l.Context()); err != nil {
 			return errors.Join(err, others)
 		}
 	}
@@ -161,19 +163,34 @@ func (d *Down) forget(context.Context) error {
 		}
 	}
 	_ = os.Remove(d.Store.labs()) // only when it is empty
-	return others
+	if others == nil {
+		return nil
+	}
+	return &cluster.Problem{ // without their advice to try again: the next down would choose another lab
+		What: fmt.Sprintf("lab %s is removed, but may still be in another kubeconfig", d.Name), Why: others.Error(),
+		Do: "take the context, the cluster and the user " + l.Context() + " out of that by hand",
+	}
 }
 
-// lastKubeconfigs are those that a lab was merged into whose files are gone. In any other its name is that
-// of a lab elsewhere on the host (KUORUM_STATE). Where its state is damaged the user's own is the best guess.
-func (l *Lab) lastKubeconfigs(own string) []string {
+// remove takes the entry of that name out of a kubeconfig, unless another lab has taken it since.
+func (s State) remove(k kubeconfig.File, name string) error {
+	server, err := k.Server(name)
+	if err != nil || s.namesake(server) {
+		return err
+	}
+	return k.Remove(name)
+}
+
+// lastState is that of a lab whose files are gone. In a kubeconfig that it does not list the lab's name is that
+// of one elsewhere on the host (KUORUM_STATE). Where it is damaged the user's own is the best guess, and it has no port.
+func (l *Lab) lastState(own string) State {
 	data, err := os.ReadFile(l.dir + lastState)
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil
+		return State{}
 	}
 	var state State
 	if err != nil || json.Unmarshal(data, &state) != nil {
-		return []string{own}
+		return State{Kubeconfigs: []string{own}}
 	}
-	return state.Kubeconfigs
+	return state
 }

@@ -3,10 +3,14 @@ package lab
 import (
 	"errors"
 	"io/fs"
+	"net/netip"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
+	"time"
 
+	"kuorum/internal/cluster"
 	"kuorum/internal/kubeconfig"
 )
 
@@ -18,7 +22,7 @@ func newKubeconfig(t *testing.T, labs ...*Lab) kubeconfig.File {
 		if err := (&Up{lab: l, KubeconfigFile: file}).merge(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-		if has, err := file.Has(l.Context()); err != nil || !has {
+		if server, err := file.Server(l.Context()); err != nil || server != l.Server() {
 			t.Fatalf("it was not merged: %v", err)
 		}
 	}
@@ -67,7 +71,7 @@ func TestDownCleansAllKubeconfigs(t *testing.T) {
 			t.Fatalf("%s: %v", name, err)
 		}
 		for _, file := range []kubeconfig.File{other, own} {
-			if has, err := file.Has(l.Context()); err != nil || has {
+			if server, err := file.Server(l.Context()); err != nil || server != "" {
 				t.Errorf("%s: it is still in %s: %v", name, file.Path, err)
 			}
 		}
@@ -83,7 +87,7 @@ func TestDownWithADamagedStateCleansTheUsersKubeconfig(t *testing.T) {
 	if err := errors.Join(os.WriteFile(l.path("state.json"), []byte("{"), 0o644), takeDown(t, s, own, 0)); err != nil {
 		t.Fatal(err)
 	}
-	if has, err := own.Has(l.Context()); err != nil || has {
+	if server, err := own.Server(l.Context()); err != nil || server != "" {
 		t.Errorf("it is still there: %v", err)
 	}
 }
@@ -103,11 +107,63 @@ func TestDownLeavesANamesakeInTheKubeconfig(t *testing.T) {
 	}
 }
 
+// TestDownLeavesAnEntryThatANamesakeHasTaken, and removes one that leads to where the lab itself was.
+func TestDownLeavesAnEntryThatANamesakeHasTaken(t *testing.T) {
+	s, l := testLab(t)
+	stays, err := Store{Root: t.TempDir()}.create(nil, l.Spec, 6443, time.Now())
+	if err != nil {
+		t.Fatal(err)
+	}
+	busy, err := listenAPI(0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer busy.Close()
+	l.State.Port = int(netip.MustParseAddrPort(busy.Addr().String()).Port())
+	if err := l.FollowAuthorities(time.Now()); err != nil {
+		t.Fatal(err)
+	}
+	taken, stale := newKubeconfig(t, l, stays), newKubeconfig(t, l)
+	moved, err := l.listen(time.Now())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer moved.Close()
+	if has, err := l.IsIn(taken); err != nil || has {
+		t.Errorf("new authorities of the one would be written to the entry of the other: %v", err)
+	}
+	if err := takeDown(t, s, taken, 0); err != nil {
+		t.Fatal(err)
+	}
+	for file, want := range map[kubeconfig.File]string{taken: stays.Server(), stale: ""} {
+		if server, err := file.Server(l.Context()); err != nil || server != want {
+			t.Errorf("a kubeconfig leads to %q, want %q: %v", server, want, err)
+		}
+	}
+}
+
+// TestDownSaysThatItIsDone: who gives it again for a kubeconfig that could not be changed would lose his other lab.
+func TestDownSaysThatItIsDone(t *testing.T) {
+	s, l := testLab(t)
+	other, own := newKubeconfig(t, l), newKubeconfig(t, l)
+	if err := os.WriteFile(other.Path, []byte("{"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	err := takeDown(t, s, own, 0)
+	if p, ok := errors.AsType[*cluster.Problem](err); !ok || !strings.Contains(p.What, "is removed") || !strings.Contains(p.Why, other.Path) {
+		t.Errorf("it says %v", err)
+	}
+}
+
 // TestOtherDirectoriesAreNoLabs: down removes what has a name, and KUORUM_STATE may be somebody's home.
 func TestOtherDirectoriesAreNoLabs(t *testing.T) {
 	s := Store{Root: t.TempDir()}
-	if err := errors.Join(os.MkdirAll(filepath.Join(s.labs(), "week1"), 0o755), os.WriteFile(filepath.Join(s.labs(), "notes"), nil, 0o644)); err != nil {
+	if err := errors.Join(os.MkdirAll(filepath.Join(s.labs(), "one", "monday"), 0o755), os.WriteFile(filepath.Join(s.labs(), "notes"), nil, 0o644)); err != nil {
 		t.Fatal(err)
+	}
+	u := &Up{Store: s, Spec: newSpec(t, 1, 0)}
+	if err := errors.Join(u.take(s.lab("one")), u.Close()); err == nil || !strings.Contains(err.Error(), "is no lab") {
+		t.Errorf("up says %v", err)
 	}
 	if names, err := s.Names(); err != nil || names != nil {
 		t.Errorf("labs are %q: %v", names, err)

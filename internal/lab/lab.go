@@ -17,6 +17,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 	"syscall"
 	"time"
@@ -56,10 +57,22 @@ type Lab struct {
 type State struct {
 	Port    int       `json:"port"` // on the host's 127.0.0.1
 	Created time.Time `json:"created"`
+	// FormerPorts are those that it has had before. Kubeconfigs may still lead to them.
+	FormerPorts []int `json:"formerPorts,omitempty"`
 	// Kubeconfigs are the users' files that have the lab: one for each user and KUBECONFIG
 	// that it was brought up with.
 	Kubeconfigs []string `json:"kubeconfigs,omitempty"`
 }
+
+// namesake tells whether the address of a kubeconfig's entry is that of another lab: one of the same name elsewhere on
+// the host (KUORUM_STATE) may have taken the entry. One of another form is this lab's, as a user has changed it.
+func (s State) namesake(server string) bool {
+	port, err := strconv.Atoi(strings.TrimPrefix(server, onHost))
+	return err == nil && s.Port != 0 && port != s.Port && !slices.Contains(s.FormerPorts, port)
+}
+
+// onHost is the address of a lab's API, but for its port.
+const onHost = "https://127.0.0.1:"
 
 // ErrNoLab says that there is no lab of that name.
 var ErrNoLab = errors.New("there is no such lab")
@@ -191,18 +204,27 @@ func (l *Lab) FollowAuthorities(now time.Time) error {
 	return errors.Join(l.writeSet(set), l.writeClients(set, now))
 }
 
-func (l *Lab) serverKeys() (*pki.Set, error) {
-	servers := l.Nodes().Servers()
-	if len(servers) == 0 {
-		return nil, errors.New("it has no server")
+// serverKeys are those of the first server that signs with the youngest authority: one that was removed while it was
+// off has missed what came after.
+func (l *Lab) serverKeys() (youngest *pki.Set, err error) {
+	err = errors.New("it has no server whose keys can be read")
+	for _, server := range l.Nodes().Servers() {
+		set, unread := keyring.Keys(filepath.Join(l.Disk(server.Name), "etc/kuorum"))
+		err = errors.Join(err, unread)
+		if unread == nil && (youngest == nil || set.Cluster.NotAfter().After(youngest.Cluster.NotAfter())) {
+			youngest = set
+		}
 	}
-	return keyring.Keys(filepath.Join(l.Disk(servers[0].Name), "etc/kuorum"))
+	if youngest == nil {
+		return nil, err
+	}
+	return youngest, nil
 }
 
 // letHostIn is FollowAuthorities if the servers would not let the host's own
 // clients in, or not for long: the authorities were replaced from inside of a
-// machine, or the clients' certificates are old. A server whose keys cannot be
-// read is no error: it is to be powered on, and mends them then.
+// machine, or the clients' certificates are old. That no server's keys can be
+// read is no error: they are to be powered on, and mend them then.
 func (l *Lab) letHostIn(now time.Time) error {
 	set, err := l.serverKeys()
 	if err != nil {
@@ -284,7 +306,7 @@ func (l *Lab) writeClients(set *pki.Set, now time.Time) error {
 }
 
 // Server is the address of the API as the host's clients see it.
-func (l *Lab) Server() string { return fmt.Sprintf("https://127.0.0.1:%d", l.State.Port) }
+func (l *Lab) Server() string { return onHost + strconv.Itoa(l.State.Port) }
 
 // Context is the name of the lab's context, cluster and user in kubeconfigs.
 func (l *Lab) Context() string { return contextName(l.Name) }

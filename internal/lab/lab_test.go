@@ -209,6 +209,27 @@ func TestUpLetsTheHostIn(t *testing.T) {
 	}
 }
 
+// TestUpFollowsNoServerThatWasLeftBehind: one that was removed while it was off still takes itself for a server.
+func TestUpFollowsNoServerThatWasLeftBehind(t *testing.T) {
+	s := Store{Root: t.TempDir()}
+	l, err := s.create(nil, newSpec(t, 2, 0), 26443, time.Now().Add(-time.Hour))
+	if err != nil {
+		t.Fatal(err)
+	}
+	cp2 := l.Spec.Servers()[1]
+	etc := filepath.Join(l.Disk(cp2.Name), "etc/kuorum")
+	err = keyring.Begin(etc, time.Now())
+	for _, phase := range keyring.Phases() {
+		err = errors.Join(err, keyring.Change(etc, l.Spec, cp2, keyring.Order{Phase: phase}))
+	}
+	if err := errors.Join(err, (&Up{Store: s, Spec: l.Spec}).write(t.Context())); err != nil {
+		t.Fatal(err)
+	}
+	if diff := cmp.Diff(keyring.Trust(etc), keyring.Trust(l.Dir())); diff != "" {
+		t.Errorf("the lab has other authorities (-cp2 +lab):\n%s", diff)
+	}
+}
+
 func readFile(t *testing.T, path string) []byte {
 	t.Helper()
 	data, err := os.ReadFile(path)

@@ -66,7 +66,7 @@ func checkHost(ctx context.Context, root string, spec *cluster.Spec, l *Lab) err
 	if err := cmp.Or(notTooMany(len(spec.Spec.Nodes)), notOnSwitch(spec)); err != nil {
 		return err
 	}
-	need := doctor.LabNeed(spec)
+	need := l.Need(spec)
 	if err := checkSpace(facts, need); err != nil {
 		return err
 	}
@@ -74,6 +74,17 @@ func checkHost(ctx context.Context, root string, spec *cluster.Spec, l *Lab) err
 		return err
 	}
 	return letInotify(facts, need)
+}
+
+// Need is what must be free for the lab to start with the machines of spec. Those that have run have their disks.
+func (l *Lab) Need(spec *cluster.Spec) doctor.Need {
+	run := 0
+	for _, n := range spec.Spec.Nodes {
+		if _, err := os.Stat(l.ConsoleLog(n.Name)); err == nil {
+			run++
+		}
+	}
+	return doctor.LabNeed(spec).Less(run)
 }
 
 // etcdPatience is how long a look at somebody else's etcd may take.

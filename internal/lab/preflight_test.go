@@ -1,6 +1,7 @@
 package lab
 
 import (
+	"os"
 	"strings"
 	"testing"
 
@@ -33,6 +34,22 @@ func TestLimitIsRaisedLast(t *testing.T) {
 	}
 	if _, now, err := host.Inotify(); err != nil || now != before {
 		t.Errorf("the limit was %d and is %d, %v", before, now, err)
+	}
+}
+
+// TestStoppedLabHasItsDisks: what it has filled itself must not keep it from starting again.
+func TestStoppedLabHasItsDisks(t *testing.T) {
+	_, l := testLab(t)
+	var facts doctor.Facts
+	facts.Memory.Available, facts.Disk.Free = 8<<30, 600<<20
+	if checkSpace(facts, l.Need(l.Spec)) == nil {
+		t.Error("a new lab is not refused")
+	}
+	if err := os.WriteFile(l.ConsoleLog("cp1"), nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if err := checkSpace(facts, l.Need(l.Spec)); err != nil {
+		t.Errorf("one that has run: %v", err)
 	}
 }
 

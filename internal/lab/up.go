@@ -96,8 +96,23 @@ func (u *Up) check(ctx context.Context) error {
 	if err := checkHost(ctx, u.Store.Root, u.Spec, l); err != nil {
 		return err
 	}
-	busy, err := lockVerb(l)
-	u.busy = busy
+	return u.take(l)
+}
+
+// take locks the lab, unless a directory of somebody else's is in its place: with the lock beside it down would remove that.
+func (u *Up) take(l *Lab) error {
+	files, _ := os.ReadDir(l.dir) // as a rule there is none
+	names, err := u.Store.Names()
+	if err != nil {
+		return err
+	}
+	if len(files) > 0 && !slices.Contains(names, l.Name) {
+		return &cluster.Problem{
+			What: fmt.Sprintf("cannot make lab %q", l.Name), Why: l.dir + " has files, and is no lab",
+			Do: "choose another name, or another place for labs: KUORUM_STATE=DIRECTORY", Exit: cluster.ExitRefused,
+		}
+	}
+	u.busy, err = lockVerb(l)
 	return err
 }
 
@@ -224,6 +239,7 @@ func (l *Lab) listen(now time.Time) (*net.TCPListener, error) {
 	if ln, err = listenAPI(0); err != nil {
 		return nil, err
 	}
+	l.State.FormerPorts = append(l.State.FormerPorts, l.State.Port)
 	l.State.Port = ln.Addr().(*net.TCPAddr).Port //nolint:forcetypeassert // a TCP listener's address
 	if err := errors.Join(l.FollowAuthorities(now), l.writeState()); err != nil {
 		return nil, errors.Join(err, ln.Close())
@@ -325,7 +341,8 @@ func (l *Lab) IsIn(k kubeconfig.File) (bool, error) {
 	if err != nil || !slices.Contains(l.State.Kubeconfigs, file) {
 		return false, err
 	}
-	return k.Has(l.Context())
+	server, err := k.Server(l.Context())
+	return server != "" && !l.State.namesake(server), err
 }
 
 // firstDifference names the first line in which two texts differ.
