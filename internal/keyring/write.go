@@ -35,7 +35,7 @@ func write(dir string, files []pki.File, put writeFunc) error {
 		return nil
 	}
 	if _, err := os.Stat(filepath.Join(dir, pendingFile)); err == nil {
-		return fmt.Errorf("cannot write the node's certificates: those in %s are not in their places yet", filepath.Join(dir, pendingFile))
+		return fmt.Errorf("cannot write the node's certificates: those in %s are not in their places yet; the agent tries that again every 20 s, see that the disk has room", filepath.Join(dir, pendingFile))
 	}
 	var all []pending
 	for _, f := range files {
