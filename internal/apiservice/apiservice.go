@@ -40,7 +40,7 @@ const (
 	illPatience  = 200 * time.Millisecond
 	apiPatience  = time.Second // with an API server at first, doubled each time
 	maxPatience  = 8 * time.Second
-	maxConflicts = 3
+	maxConflicts = 3 // are no failure: another server may be quicker with each object, and a stranger once
 )
 
 // Config is whom a Keeper asks. Its functions must end with their context.
@@ -266,7 +266,7 @@ func (l *look) align(ctx context.Context) (time.Duration, error) {
 	}
 	servers := l.servers()
 	var err error
-	for range maxConflicts {
+	for range 1 + maxConflicts {
 		if err = l.reread(ctx); err != nil {
 			return 0, err
 		}

@@ -182,7 +182,7 @@ func TestOthersAreQuicker(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				w := newTown(t, 3, "+++", upstreams(ats("1 2 3")...))
 				defer w.run("cp1", "cp2", "cp3")()
-				w.api.set(func() { w.api.onWrite = func() { tc.other(w.api) } })
+				w.api.set(func() { w.api.onWrite = []func(){func() { tc.other(w.api) }} })
 				for _, name := range []string{"cp1", "cp2", "cp3"} {
 					w.see(name, "++-")
 				}
@@ -196,6 +196,26 @@ func TestOthersAreQuicker(t *testing.T) {
 			})
 		})
 	}
+}
+
+// TestEveryRaceIsLost: to a stranger, and then to another server for each of the two
+// objects. The list is right by then, so nothing has failed.
+func TestEveryRaceIsLost(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newTown(t, 1, "+", upstreams(ats("9")...))
+		right := upstreams(ats("1")...)
+		right.slice.ResourceVersion, right.endpoints.ResourceVersion = "21", "22"
+		w.api.onWrite = []func(){
+			func() { w.api.slice.ResourceVersion = "20" },
+			func() { w.api.slice = right.slice },
+			func() { w.api.endpoints = right.endpoints },
+		}
+		defer w.run("cp1")()
+		w.after(time.Second, "1")
+		if len(w.api.onWrite) > 0 || len(w.api.writes) > 0 || w.log.String() != "" {
+			t.Errorf("%d races were not run; written %q, log %s", len(w.api.onWrite), w.api.writes, &w.log)
+		}
+	})
 }
 
 // TestFailureIsToldOnce, also by one that gets no answer, and what is to be done is done

@@ -29,9 +29,9 @@ type store struct {
 	slice     *discoveryv1.EndpointSlice
 	endpoints *corev1.Endpoints //nolint:staticcheck // clients still ask for it
 	version   int
-	down      error  // what every request fails with
-	hangs     bool   // it answers nothing
-	onWrite   func() // somebody else's doing, before a write arrives; once
+	down      error    // what every request fails with
+	hangs     bool     // it answers nothing
+	onWrite   []func() // somebody else's doing: one before each write that arrives
 	gets      int
 	writes    []string
 }
@@ -106,9 +106,9 @@ func (s *store) put(ctx context.Context, what, body string) error {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.onWrite != nil {
-		s.onWrite()
-		s.onWrite = nil
+	if len(s.onWrite) > 0 {
+		s.onWrite[0]()
+		s.onWrite = s.onWrite[1:]
 	}
 	var slice discoveryv1.EndpointSlice
 	var endpoints corev1.Endpoints //nolint:staticcheck // as above
