@@ -228,16 +228,6 @@ func (a *app) choose(store lab.Store) (string, error) {
 	}
 }
 
-// callOf is how commands to come reach a lab: with its name, unless they would choose it without.
-func (a *app) callOf(store lab.Store, name string) string {
-	plain := *a
-	plain.cluster = ""
-	if chosen, err := plain.choose(store); err == nil && chosen == name {
-		return "kuorum"
-	}
-	return "kuorum -c " + name
-}
-
 func (a *app) currentContext(names []string) string {
 	k, err := a.kubeconfig()
 	if err != nil {

@@ -162,7 +162,7 @@ func (c *caRotation) revokeTokens(ctx context.Context) error {
 		if err := t.call(limited, membership.RevokePath, membership.TokenID{ID: token.ID}, nil, ""); err != nil {
 			return err
 		}
-		c.report.note("join token %s counts no more: kuorum token create", token.ID)
+		c.report.note("join token %s counts no more: %s", token.ID, c.app.addressed("kuorum token create"))
 	}
 	return nil
 }

@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"time"
@@ -10,9 +9,9 @@ import (
 	"kuorum/internal/keyring"
 )
 
-// again is the command that goes on with this rotation, in this cluster, up to that phase.
+// again is the command that goes on with this rotation, up to that phase.
 func (c *caRotation) again(until string) string {
-	line := cmp.Or(c.call, "kuorum") + " certs rotate-ca"
+	line := "kuorum certs rotate-ca"
 	if keyring.Phase(until) != keyring.PhaseForget {
 		line += " --until " + until
 	}

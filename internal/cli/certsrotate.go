@@ -34,7 +34,6 @@ type caRotation struct {
 	app     *app
 	look    func(context.Context) (target, []cluster.NodeReport, error)
 	sync    func(context.Context) error // brings this host's own copies up to date; nil where there are none
-	call    string                      // how kuorum is called for this cluster; empty: by its name alone
 	until   string
 	podWait time.Duration // before the first node signs
 	tokens  time.Duration // that the old key has signed: how long they count on
@@ -141,11 +140,6 @@ func (c *caRotation) connect() error {
 	if err != nil {
 		return err
 	}
-	store, err := c.app.store()
-	if err != nil {
-		return err
-	}
-	c.call = c.app.callOf(store, l.Name)
 	c.sync = func(context.Context) error {
 		if err := l.FollowAuthorities(time.Now()); err != nil {
 			return err

@@ -240,8 +240,9 @@ func TestPodsGetTheirTime(t *testing.T) {
 // TestRotationGoesOnAsItBegan: a line that is pasted must reach no other cluster, and no phase that was not asked for.
 func TestRotationGoesOnAsItBegan(t *testing.T) {
 	t.Parallel()
-	a, _, talk := testApp(t, nil)
-	c := caRotation{app: a, call: "kuorum -c b", until: "trust", tokens: keyring.TokenLife, podWait: podsLearn}
+	a, _, talk := testApp(t, map[string]string{"KUORUM_CLUSTER": "a", "KUORUM_STATE": t.TempDir()})
+	a.cluster = "b"
+	c := caRotation{app: a, until: "trust", tokens: keyring.TokenLife, podWait: podsLearn}
 	_ = c.failure(errors.New("its disk is full"))
 	c.tellRest()
 	want := "to go on: kuorum -c b certs rotate-ca --until trust\nthe old authorities are still trusted; to go on: kuorum -c b certs rotate-ca\n"

@@ -388,12 +388,12 @@ func TestUpTakesTheChosenName(t *testing.T) {
 	}
 }
 
-// TestChoiceStays: another terminal may switch kubectl's context while a command goes on, and what it advises to do next
-// must reach the same lab.
-func TestChoiceStays(t *testing.T) {
+// twoLabs makes the files of the labs one and two; use makes one of them kubectl's context.
+func twoLabs(t *testing.T) (env map[string]string, use func(name string)) {
+	t.Helper()
 	dir := t.TempDir()
 	config := filepath.Join(dir, "config")
-	use := func(name string) {
+	use = func(name string) {
 		t.Helper()
 		if err := os.WriteFile(config, []byte("apiVersion: v1\nkind: Config\ncurrent-context: kuorum-"+name+"\n"), 0o600); err != nil {
 			t.Fatal(err)
@@ -414,21 +414,24 @@ func TestChoiceStays(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	a, _, _ := testApp(t, map[string]string{"KUORUM_STATE": dir, "KUBECONFIG": config})
-	store, err := a.store()
-	if err != nil {
-		t.Fatal(err)
-	}
+	return map[string]string{"KUORUM_STATE": dir, "KUBECONFIG": config}, use
+}
+
+// TestChoiceStays: another terminal may switch kubectl's context while a command goes on, and what it advises to do next
+// must reach the same lab.
+func TestChoiceStays(t *testing.T) {
+	env, use := twoLabs(t)
+	a, _, _ := testApp(t, env)
 	use("one")
-	if first, second := a.callOf(store, "one"), a.callOf(store, "two"); first != "kuorum" || second != "kuorum -c two" {
-		t.Errorf("the labs are reached by %q and %q", first, second)
-	}
 	for range 2 {
 		l, err := a.open()
 		if err != nil || l.Name != "one" {
 			t.Fatalf("got %+v, %v", l, err)
 		}
 		use("two")
+	}
+	if got := a.addressed("kuorum status"); got != "kuorum -c one status" {
+		t.Errorf("it advises %q", got)
 	}
 }
 

@@ -92,8 +92,7 @@ func (a *app) printReview(d reviewDocument, output string) error {
 	if err := report.Survival(&b, d.Survives); err != nil {
 		return err
 	}
-	_, err := fmt.Fprint(a.process.Out, b.String())
-	return err
+	return a.show(b.String())
 }
 
 // diffDocument is what --diff prints with -o json and yaml.

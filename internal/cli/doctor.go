@@ -292,8 +292,7 @@ func (a *app) printDoctor(d doctorDocument, output string) error {
 	}
 	var text strings.Builder
 	writeDoctor(&text, d)
-	_, err := io.WriteString(a.process.Out, text.String())
-	return err
+	return a.show(text.String())
 }
 
 func writeDoctor(w io.Writer, d doctorDocument) {

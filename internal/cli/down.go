@@ -63,6 +63,7 @@ func (a *app) down(ctx context.Context, o downOptions) error {
 		_, err := a.openNamed(store, name)
 		return err
 	}
+	a.cluster = name // for advice
 	if err := lab.RequireRoot(); err != nil {
 		return err
 	}

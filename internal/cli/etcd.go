@@ -230,8 +230,7 @@ func (a *app) printEtcd(name string, e advise.Etcd, output string) error {
 	}
 	_ = w.Flush() // into memory
 	writeFindings(&text, e.Findings)
-	_, err := io.WriteString(a.process.Out, text.String())
-	return err
+	return a.show(text.String())
 }
 
 // etcdRow is one line of the table; a dash is what a member does not tell, or

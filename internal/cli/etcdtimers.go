@@ -94,9 +94,8 @@ func (w *etcdTimers) show(ctx context.Context) error {
 		w.app.talk("what it measures, and runs with, only those know who run it\n")
 		return nil
 	}
-	_, err = fmt.Fprintf(w.app.process.Out, "\npossible: heartbeat %v, election timeout %v (kuorum etcd timers --apply)\n  %s\n",
-		advice.Heartbeat, advice.Election, strings.Join(advice.Reasons, "\n  "))
-	return err
+	return w.app.show(fmt.Sprintf("\npossible: heartbeat %v, election timeout %v (kuorum etcd timers --apply)\n  %s\n",
+		advice.Heartbeat, advice.Election, strings.Join(advice.Reasons, "\n  ")))
 }
 
 // underWay tells whether a member runs with others than cluster.yaml has: a change was interrupted, and is completed.

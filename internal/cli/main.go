@@ -88,7 +88,7 @@ func (a *app) finish(ctx context.Context, err error) int {
 		if ok && problem.GoesOn {
 			advice = problem.What + "\n  do:  " + problem.Do
 		}
-		fmt.Fprintln(a.process.Err, "interrupted:", advice)
+		fmt.Fprintln(a.process.Err, "interrupted:", a.addressed(advice))
 		return cluster.ExitInterrupted
 	}
 	if !ok {
@@ -151,7 +151,7 @@ func (a *app) print(p *cluster.Problem) {
 		if part.text == "" {
 			continue
 		}
-		lines := strings.Split(part.text, "\n")
+		lines := strings.Split(a.addressed(part.text), "\n")
 		fmt.Fprintf(w, "  %-4s %s\n", part.label+":", lines[0])
 		for _, line := range lines[1:] {
 			fmt.Fprintf(w, "       %s\n", strings.TrimLeft(line, " "))

@@ -194,8 +194,7 @@ func (a *app) printStatus(s cluster.Status, o statusOptions) error {
 	} else {
 		writeStatus(&text, s)
 	}
-	_, err := io.WriteString(a.process.Out, text.String())
-	return err
+	return a.show(text.String())
 }
 
 // briefStatus is the whole in one line.

@@ -76,6 +76,7 @@ func (a *app) up(cmd *cobra.Command, o upOptions) error {
 	if err != nil {
 		return err
 	}
+	a.cluster = spec.Metadata.Name // for advice
 	for _, warning := range spec.Warnings() {
 		a.talk("note: %s\n", warning)
 	}
@@ -190,18 +191,10 @@ func (a *app) welcome(u *lab.Up, took time.Duration) {
 	if u.KubeconfigFile.Path != "" && u.KubeconfigFile.Switch {
 		a.talk(", kubectl's context is now %s", l.Context())
 	}
-	kuorum := a.callOf(u.Store, l.Name)
-	a.talk("\n\ntry next:\n  %s kubectl get nodes -o wide\n", kuorum)
+	a.talk("\n\ntry next:\n  kuorum kubectl get nodes -o wide\n")
 	if cluster.MayLose(voters) > 0 {
 		last := members[voters-1].Name
-		a.talk("  %s lab stop --power %s      cut a machine's power, then look again\n", kuorum, last)
+		a.talk("  kuorum lab stop --power %s      cut a machine's power, then look again\n", last)
 	}
-	a.talk("  %s status\n  kuorum down %s\n", kuorum, l.Name)
-}
-
-// talk writes for people, on stderr.
-func (a *app) talk(format string, args ...any) {
-	if !a.quiet {
-		fmt.Fprintf(a.process.Err, format, args...)
-	}
+	a.talk("  kuorum status\n  kuorum down %s\n", l.Name)
 }

@@ -36,7 +36,7 @@ const (
 )
 
 // ErrNoNode says that a machine is not a node of a cluster.
-var ErrNoNode = errors.New("this machine is not a kuorum node")
+var ErrNoNode = errors.New("this machine is not a node of any cluster")
 
 // Disk is what makes a machine a node: all that its agent needs to start it
 // again without anybody else.
