@@ -2,6 +2,7 @@ package component
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"maps"
 	"path/filepath"
@@ -302,7 +303,7 @@ key: %[7]s
 		// balancer understands another file, or answers otherwise.
 		Env:   append([]string{balancerVersion, "KUORUM_LISTEN=" + m.Node.Address}, vipEnv(m)...),
 		Files: append(files, file),
-		Ready: httpReady(EndpointStatus + "/healthz"),
+		Ready: APIReached(),
 		// After its clients: 0.3 s for their last packets, and two runs of nft.
 		StopTimeout: parting.Longest + 5*time.Second,
 	}
@@ -362,3 +363,6 @@ func vipEnv(m Machine) []string {
 }
 
 func mayHoldVIP(m Machine) bool { return m.Spec.ServersHoldVIP() && m.Node.Role == cluster.RoleServer }
+
+// APIReached tells whether the machine's balancer knows a healthy API server.
+func APIReached() func(context.Context) error { return httpReady(EndpointStatus + "/healthz") }

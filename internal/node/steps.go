@@ -205,6 +205,7 @@ func (a *Agent) keepZones(ctx context.Context) error {
 	keeper := zones.New(zones.Config{
 		CoreDNS:  filepath.Join(a.options.Bundle, "bin", "coredns"),
 		Corefile: component.Corefile(a.machine, component.TrialAddress, component.TrialAddress),
+		Service:  zones.Service{Name: "kubernetes.default.svc." + a.machine.Spec.Spec.DNS.Domain, Address: a.machine.Spec.ServiceIP()},
 		Own:      []string{a.machine.Spec.Spec.DNS.Address, a.machine.Spec.DNSServiceIP().String()},
 		Dir:      component.CustomDNSDir(), Scratch: filepath.Join(component.RunDir, "dns-trial"),
 		Ready: component.DNSReady(), API: api, Log: a.options.Log,
@@ -267,37 +268,15 @@ func nameservers(spec *cluster.Spec) []string {
 	return component.Nameservers(spec, file)
 }
 
-// lookForNameservers is how often. CoreDNS looks at its own file every 10 s.
-const lookForNameservers = 5 * time.Second
-
-// followNameservers tells CoreDNS when this machine asks other servers, as after it has come to another network:
-// by itself it reads their names once only.
+// followNameservers keeps those of CoreDNS the machine's.
 func (a *Agent) followNameservers(ctx context.Context) {
-	tick := time.NewTicker(lookForNameservers)
-	defer tick.Stop()
-	for last := a.machine.Nameservers; ; {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-		}
+	corefile := func() component.File {
 		machine := a.machine
 		machine.Spec = a.spec.Load()
 		machine.Nameservers = nameservers(machine.Spec)
-		settled := slices.Equal(machine.Nameservers, last) // who writes the file may be half done
-		last = machine.Nameservers
-		if !settled {
-			continue
-		}
-		file := component.OwnCorefile(machine)
-		if have, err := os.ReadFile(file.Path); err == nil && bytes.Equal(have, file.Data) {
-			continue
-		}
-		a.options.Log.Info("other name servers for CoreDNS", "nameservers", last)
-		if err := host.WriteFile(file.Path, file.Data, file.Mode); err != nil {
-			a.options.Log.Warn("cannot tell CoreDNS, will try again", "error", err)
-		}
+		return component.OwnCorefile(machine)
 	}
+	zones.Upstream{Corefile: corefile, Ready: component.DNSReady(), API: component.APIReached(), Log: a.options.Log}.Run(ctx)
 }
 
 // giveAddresses gives Services of type LoadBalancer their addresses, where cluster.yaml has some.

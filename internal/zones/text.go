@@ -45,7 +45,8 @@ func loops(zones map[string]string, own []string) error {
 		}
 		whole := text + named(text)
 		for _, address := range own {
-			if regexp.MustCompile(`\b` + regexp.QuoteMeta(address) + `\b`).MatchString(whole) {
+			asks := regexp.MustCompile(`(?m)^[^#;\n]*\b(forward|nameserver)\b[^#\n]*\b` + regexp.QuoteMeta(address) + `\b`)
+			if asks.MatchString(whole) {
 				return refusal(fmt.Sprintf("%s: %s is the DNS server that this is for: it would ask itself", name, address))
 			}
 		}

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -28,8 +29,8 @@ type refusal string
 
 func (r refusal) Error() string { return string(r) }
 
-// try has another CoreDNS begin with files, since it has no way to check them only. It is at an
-// address where nobody asks it, and ends at once, at the latest with this process.
+// try has another CoreDNS begin with files, since it has no way to check them only, and asks it for the Service.
+// It is at an address where nobody else does, and ends at once, at the latest with this process.
 func (k *Keeper) try(ctx context.Context, files map[string]string) (err error) {
 	defer func() { err = errors.Join(err, os.RemoveAll(k.Scratch)) }()
 	if err := os.RemoveAll(k.Scratch); err != nil {
@@ -58,10 +59,13 @@ func (k *Keeper) try(ctx context.Context, files map[string]string) (err error) {
 	if limited.Err() != nil {
 		err = fmt.Errorf("CoreDNS has not begun with it within %v", patience)
 	}
+	if err == nil {
+		err = k.Service.knownAt(ctx, net.JoinHostPort(component.TrialAddress, k.port))
+	}
 	cancel()
 	_ = cmd.Wait() // it was killed, or err has why it ended
-	if err == nil {
-		return nil
+	if err == nil || errors.Is(err, errUnknown) && !cmd.ProcessState.Exited() {
+		return err
 	}
 	why := strings.ReplaceAll(err.Error(), dir+"/", "")
 	if _, known := errors.AsType[refusal](err); known || cmd.ProcessState.Exited() {

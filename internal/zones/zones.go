@@ -1,7 +1,7 @@
 // Package zones keeps what a cluster adds to its DNS on one machine. It hears from the API of the
 // ConfigMap that has it, and lets the machine's CoreDNS read it once another CoreDNS has begun with
-// it. What that refuses changes nothing: the zones that were there before stay in service, also
-// without the API and after a reboot.
+// it, and still knows Services. What is refused changes nothing: the zones that were there before stay
+// in service, also without the API and after a reboot. Upstream keeps whom it asks for all other names.
 package zones
 
 import (
@@ -49,6 +49,7 @@ type Config struct {
 	CoreDNS string // the program
 	// Corefile is what zones are tried with: as the machine's own, but at component.TrialAddress.
 	Corefile []byte
+	Service  Service                     // what must still be known with them
 	Own      []string                    // addresses at which the machine's own answers
 	Dir      string                      // what its Corefile imports
 	Scratch  string                      // a directory for the trial; it is removed before and after
@@ -63,7 +64,9 @@ type Keeper struct {
 	wake chan struct{} // one waits there after a change
 	// written is when Run has changed the files; the next change waits for pause after that.
 	written time.Time
+	waits   time.Time     // since when a change has waited for CoreDNS to be ready; zero: none does
 	pause   time.Duration // settled, but for tests
+	port    string        // of DNS, but for tests
 
 	mu      sync.Mutex
 	data    map[string]string // of the ConfigMap
@@ -72,7 +75,9 @@ type Keeper struct {
 }
 
 // New makes a Keeper that Run starts.
-func New(c Config) *Keeper { return &Keeper{Config: c, wake: make(chan struct{}, 1), pause: settled} }
+func New(c Config) *Keeper {
+	return &Keeper{Config: c, wake: make(chan struct{}, 1), pause: settled, port: "53"}
+}
 
 // Err is why the machine's DNS is not as the API has told, if so.
 func (k *Keeper) Err() error {
@@ -152,17 +157,44 @@ func (k *Keeper) change(ctx context.Context, data map[string]string) error {
 	}
 	have, err := read(k.Dir)
 	if err != nil || maps.Equal(have, wanted) {
+		k.waits = time.Time{}
 		return err
 	}
-	if time.Since(k.written) < k.pause || k.Ready(ctx) != nil {
+	if time.Since(k.written) < k.pause || k.begins(ctx) {
 		return errNotReady
 	}
-	if err := k.try(ctx, wanted); err != nil {
+	if err := k.judge(ctx, wanted); err != nil {
 		return err
 	}
 	k.Log.Info("the DNS zones change", "from", object, "files", len(wanted))
 	k.written = time.Now()
 	return replace(k.Dir, have, wanted)
+}
+
+// begins tells whether CoreDNS may be about to be ready. One that is not for long may end again and again
+// because of the zones that it has, and must not keep their correction out.
+func (k *Keeper) begins(ctx context.Context) bool {
+	if k.Ready(ctx) == nil {
+		k.waits = time.Time{}
+		return false
+	}
+	if k.waits.IsZero() {
+		k.waits = time.Now()
+	}
+	return time.Since(k.waits) < k.pause
+}
+
+// judge is why files cannot be put into service now. Without the API none can: a CoreDNS that
+// reads its files again forgets all Services.
+func (k *Keeper) judge(ctx context.Context, files map[string]string) error {
+	err := k.try(ctx, files)
+	if !errors.Is(err, errUnknown) {
+		return err
+	}
+	if len(files) == 0 || k.try(ctx, nil) != nil {
+		return errors.New("the change waits for the API: without that CoreDNS would forget all Services")
+	}
+	return fmt.Errorf("%w; hosts and template in an override need fallthrough, and no server block may be for the cluster's domain or one above it", err)
 }
 
 // relieve takes the zones out of service if the machine has no DNS because of them: CoreDNS may refuse
@@ -173,8 +205,11 @@ func (k *Keeper) relieve(ctx context.Context) error {
 		return err
 	}
 	why, refused := errors.AsType[refusal](cmp.Or(loops(have, k.Own), k.try(ctx, have)))
-	if !refused || k.try(ctx, nil) != nil { // without them it would have none either
+	if !refused {
 		return nil
+	}
+	if err := k.try(ctx, nil); err != nil && !errors.Is(err, errUnknown) {
+		return nil //nolint:nilerr // without them it would have none either
 	}
 	return errors.Join(why, replace(k.Dir, have, nil))
 }

@@ -8,10 +8,12 @@ import (
 	"log/slog"
 	"math/rand/v2"
 	"net"
+	"net/http"
+	"net/http/httptest"
+	"net/netip"
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -40,20 +42,48 @@ func (c configMap) Follow(ctx context.Context, _ string, heed func(kubeapi.Event
 	<-ctx.Done()
 }
 
-// corefile is what kuorum writes, but for Kubernetes, which is not there.
-func corefile(t *testing.T, address string) []byte {
+// kubernetes is an API with the one Service that every cluster has, or none. It returns a kubeconfig for it.
+func kubernetes(t *testing.T, services string) string {
+	t.Helper()
+	lists := map[string]string{
+		"services":       `"apiVersion": "v1", "kind": "ServiceList", "items": [` + services + `]`,
+		"namespaces":     `"apiVersion": "v1", "kind": "NamespaceList", "items": [{"metadata": {"name": "default"}}]`,
+		"endpointslices": `"apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSliceList", "items": []`,
+	}
+	api := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Content-Type", "application/json")
+		switch query := r.URL.Query(); {
+		case query.Has("sendInitialEvents"):
+			w.WriteHeader(http.StatusBadRequest) // it lists then
+		case query.Has("watch"):
+			<-r.Context().Done()
+		default:
+			fmt.Fprintf(w, `{"metadata": {"resourceVersion": "1"}, %s}`, lists[filepath.Base(r.URL.Path)])
+		}
+	}))
+	t.Cleanup(api.Close)
+	file := filepath.Join(t.TempDir(), "kubeconfig")
+	text := "{current-context: c, contexts: [{name: c, context: {cluster: c}}], clusters: [{name: c, cluster: {server: '" + api.URL + "'}}]}"
+	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	return file
+}
+
+const apiService = `{"metadata": {"name": "kubernetes", "namespace": "default"},
+	"spec": {"type": "ClusterIP", "clusterIP": "10.96.0.1", "clusterIPs": ["10.96.0.1"], "ports": [{"port": 443}]}}`
+
+// corefile is what kuorum writes, for a cluster with these Services.
+func corefile(t *testing.T, address, services string) []byte {
 	t.Helper()
 	spec, err := cluster.New("demo", 1, 0)
 	if err != nil {
 		t.Fatal(err)
 	}
 	spec.Spec.DNS.Upstream = []string{"127.169.20.11"} // nobody
-	text := component.Corefile(component.Machine{Spec: spec}, address, address)
-	kubernetes := regexp.MustCompile(`(?s)\n    kubernetes .*?\n    }`)
-	if !kubernetes.Match(text) {
-		t.Fatalf("nothing is said of Kubernetes in\n%s", text)
-	}
-	return []byte(strings.NewReplacer(".:53", ".:"+port, "reload 10s", "reload 2s").Replace(string(kubernetes.ReplaceAll(text, nil))))
+	text := string(component.Corefile(component.Machine{Spec: spec}, address, address))
+	return []byte(strings.NewReplacer(".:53", ".:"+port, "reload 10s", "reload 2s",
+		filepath.Join(component.EtcDir, "coredns.conf"), kubernetes(t, services)).Replace(text))
 }
 
 func newKeeper(t *testing.T) (*Keeper, configMap) {
@@ -66,11 +96,12 @@ func newKeeper(t *testing.T) (*Keeper, configMap) {
 		t.Fatal(err)
 	}
 	k := New(Config{
-		CoreDNS: coreDNS, Corefile: corefile(t, component.TrialAddress), Own: []string{own, service},
-		Dir: dir, Scratch: filepath.Join(t.TempDir(), "trial"), API: api, Log: slog.New(slog.DiscardHandler),
+		CoreDNS: coreDNS, Corefile: corefile(t, component.TrialAddress, apiService), Own: []string{own, service},
+		Service: Service{Name: "kubernetes.default.svc.cluster.local", Address: netip.MustParseAddr("10.96.0.1")},
+		Dir:     dir, Scratch: filepath.Join(t.TempDir(), "trial"), API: api, Log: slog.New(slog.DiscardHandler),
 		Ready: func(context.Context) error { return nil },
 	})
-	k.pause = 0
+	k.pause, k.port = 0, port
 	return k, api
 }
 
@@ -103,6 +134,11 @@ func TestWhatIsRefused(t *testing.T) {
 		"the end of ours":      {"a.override", "}\nb.test:10053 {\n errors", "a.override: the braces of its blocks do not match"},
 		"another Service":      {"a.server", "a.test:10053 {\n forward . " + service + "0\n}", ""},
 		"a loop by a Service":  {"a.server", "a.test:10053 {\n forward . " + service + "\n}", "it would ask itself"},
+		"a loop of the past":   {"a.server", "a.test:10053 {\n # forward . " + own + "\n forward . 127.169.20.11 # not " + own + "\n}", ""},
+		"a name for the DNS":   {"a.server", zone("a.test", service), ""},
+		"hosts for all names":  {"a.override", "hosts {\n 192.0.2.1 b.test\n}", "pods would find no Service: the answer for kubernetes.default.svc.cluster.local is ServerFailure"},
+		"a domain above ours":  {"a.server", "local:10053 {\n template ANY ANY {\n rcode NXDOMAIN\n }\n}", "is NameError, not 10.96.0.1"},
+		"one answer for all":   {"a.override", "template IN A {\n answer \"{{ .Name }} 60 IN A 192.0.2.1\"\n}", "is 192.0.2.1, not 10.96.0.1"},
 		"a loop":               {"a.server", "a.test:10053 {\n forward . " + own + "\n}", "it would ask itself"},
 	} {
 		err := k.change(t.Context(), map[string]string{tc.key: tc.text})
@@ -121,7 +157,7 @@ func serve(t *testing.T, dir string) (ask func(name string) string, ready func(c
 	n := rand.Uint32()
 	address := net.IPv4(127, byte(1+n%100), byte(n>>8), byte(1+(n>>16)%250)).String()
 	file := filepath.Join(dir, "Corefile")
-	if err := os.WriteFile(file, corefile(t, address), 0o600); err != nil {
+	if err := os.WriteFile(file, corefile(t, address, apiService), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	testnet.Start(t, exec.CommandContext(t.Context(), coreDNS, "-conf", file))
@@ -225,6 +261,35 @@ func TestUnknownIsNoChange(t *testing.T) {
 	}
 }
 
+// TestChangeWaitsForTheAPI: the CoreDNS that serves may still know Services that a new one would not. The zones are not blamed.
+func TestChangeWaitsForTheAPI(t *testing.T) {
+	k, _ := newKeeper(t)
+	if err := k.change(t.Context(), map[string]string{"a.server": zone("a.test", "192.0.2.1")}); err != nil {
+		t.Fatal(err)
+	}
+	k.Corefile = corefile(t, component.TrialAddress, "")
+	for _, data := range []map[string]string{nil, {"b.server": zone("b.test", "192.0.2.2")}} {
+		err := k.change(t.Context(), data)
+		if have, _ := read(k.Dir); err == nil || !strings.Contains(err.Error(), "waits for the API") || have["a.server"] == "" {
+			t.Errorf("%v: %v, and in service is %v", data, err, have)
+		}
+	}
+}
+
+// TestCorrectionReachesACrashLoop: a zone may loop by another resolver, which no trial shows.
+func TestCorrectionReachesACrashLoop(t *testing.T) {
+	k, _ := newKeeper(t)
+	k.pause, k.Ready = time.Hour, func(context.Context) error { return errors.New("nobody listens") }
+	data := map[string]string{"a.server": zone("a.test", "192.0.2.1")}
+	if err := k.change(t.Context(), data); !errors.Is(err, errNotReady) {
+		t.Errorf("while CoreDNS may begin: %v", err)
+	}
+	k.waits = k.waits.Add(-k.pause)
+	if err := k.change(t.Context(), data); err != nil {
+		t.Errorf("when it has not for long: %v", err)
+	}
+}
+
 // TestZonesThatKeepDNSDown: what CoreDNS took once it may refuse when it starts again, as when a
 // server that a zone names is no longer known, or after an upgrade. Names of Services matter more.
 func TestZonesThatKeepDNSDown(t *testing.T) {
@@ -245,6 +310,7 @@ func TestZonesThatKeepDNSDown(t *testing.T) {
 	install("what")
 	expect("while CoreDNS serves", 1)
 	k.Ready = func(context.Context) error { return errors.New("nobody listens") }
+	k.Corefile = corefile(t, component.TrialAddress, "") // that takes no API
 	expect("when CoreDNS is down because of them", 0)
 	if k.Err() == nil {
 		t.Error("nobody is told")
