@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"fmt"
 	"io"
 	"regexp"
@@ -28,14 +29,24 @@ func (a *app) addressed(text string) string {
 	if a.cluster == "" || !strings.Contains(text, "kuorum ") || onMachine() {
 		return text
 	}
-	plain := *a
-	plain.cluster = ""
-	if store, err := a.store(); err == nil {
-		if chosen, err := plain.choose(store); err == nil && chosen == a.cluster {
-			return text
-		}
+	if a.goesWithoutSaying(a.cluster) {
+		return text
 	}
 	return withCluster(text, a.cluster)
+}
+
+// goesWithoutSaying tells whether the next command would choose that lab by itself, with
+// this one's KUORUM_CLUSTER and without: that may have been set for this one alone.
+func (a *app) goesWithoutSaying(name string) bool {
+	store, err := a.store()
+	if err != nil {
+		return false
+	}
+	names, err := store.Names()
+	if err != nil || cmp.Or(a.process.Env("KUORUM_CLUSTER"), name) != name {
+		return false
+	}
+	return a.currentContext(names) == name || slices.Equal(names, []string{name})
 }
 
 // choosers are the commands that work on the chosen cluster.

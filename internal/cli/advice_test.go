@@ -2,6 +2,7 @@ package cli
 
 import (
 	"context"
+	"maps"
 	"strings"
 	"testing"
 
@@ -72,6 +73,15 @@ func TestAdviceReachesTheSameLab(t *testing.T) {
 	}
 	env, use := twoLabs(t)
 	use("one")
+	for _, name := range []string{"one", "two"} {
+		named := maps.Clone(env)
+		named["KUORUM_CLUSTER"] = "two" // perhaps for this command only
+		a, _, _ := testApp(t, named)
+		a.cluster = name
+		if got := a.addressed(do); !strings.Contains(got, "-c "+name) {
+			t.Errorf("lab %s, beside the variable: %q", name, got)
+		}
+	}
 	for way, say := range ways {
 		for name, want := range map[string]string{"one": do, "two": "kuorum -c two etcd rebuild cp1"} {
 			a, out, talk := testApp(t, env)
