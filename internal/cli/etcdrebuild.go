@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"net/http/httptrace"
 	"sync/atomic"
 	"time"
@@ -75,7 +76,9 @@ func rebuild(ctx context.Context, t target, node cluster.Node) error {
 	if _, refused := errors.AsType[*cluster.Problem](err); err == nil || refused {
 		return err
 	}
-	if sent.Load() { // an agent that has the order carries it out, whoever waits for that; or the next one does
+	// With TLS 1.3 a client has sent its request when it learns that its certificate is refused.
+	alert, _ := errors.AsType[*net.OpError](err)
+	if sent.Load() && (alert == nil || alert.Op != "remote error") { // an agent that has the order carries it out, whoever waits for that; or the next one does
 		return &cluster.Problem{What: node.Name + " may get a new member all the same", Why: agent.Explain(err), Do: "kuorum etcd status", Exit: cluster.ExitTimeout, GoesOn: true}
 	}
 	return &cluster.Problem{

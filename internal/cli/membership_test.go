@@ -83,6 +83,7 @@ func TestNoAgent(t *testing.T) {
 // fakeServers are agents of a cluster of three, of which each answers as it is
 // told to, or not at all.
 type fakeServers struct {
+	set    *pki.Set
 	target target
 	mu     sync.Mutex
 	asked  []string
@@ -115,7 +116,7 @@ func newFakeServers(t *testing.T, live ...string) *fakeServers {
 		t.Fatal(err)
 	}
 	agents := agent.NewClient(config, nil)
-	f := &fakeServers{target: target{spec: spec, agents: func() (*agent.Client, error) { return agents, nil }}, tells: map[string]error{}}
+	f := &fakeServers{set: set, target: target{spec: spec, agents: func() (*agent.Client, error) { return agents, nil }}, tells: map[string]error{}}
 	for _, name := range live {
 		f.serve(t, set, name)
 	}
@@ -286,5 +287,18 @@ func TestRebuildThatWasHeardMayGoOn(t *testing.T) {
 		if p, ok := errors.AsType[*cluster.Problem](err); !ok || p.GoesOn != goesOn {
 			t.Errorf("%s: %v", name, err)
 		}
+	}
+	notYet, err := f.set.AgentClientPair("test", time.Now().AddDate(1, 0, 0))
+	if err != nil {
+		t.Fatal(err)
+	}
+	config, err := pki.ClientTLS(f.set.Agents.Pair().Cert, notYet, "")
+	if err != nil {
+		t.Fatal(err)
+	}
+	f.target.agents = func() (*agent.Client, error) { return agent.NewClient(config, nil), nil }
+	err = rebuild(t.Context(), f.target, f.target.spec.Servers()[0])
+	if p, ok := errors.AsType[*cluster.Problem](err); !ok || p.GoesOn {
+		t.Errorf("with a certificate that is refused: %v", err)
 	}
 }
