@@ -170,7 +170,7 @@ func Store(dir string, next Next, o Order) error {
 		return err
 	}
 	if !maps.Equal(fresh.Signers(), o.New) {
-		return &cluster.Problem{What: "the new authorities are others than those that were ordered", Do: "kuorum certs rotate-ca", Exit: cluster.ExitRefused}
+		return &cluster.Problem{What: "the new authorities are others than those that were ordered", Do: "the same command again", Exit: cluster.ExitRefused}
 	}
 	return Write(dir, nextFiles(fresh.Alone()))
 }
@@ -271,7 +271,7 @@ func after(set, next *pki.Set, phase Phase) (*pki.Set, error) {
 }
 
 func refused(what string) error {
-	return &cluster.Problem{What: what, Do: "kuorum certs rotate-ca    (again: it finds out how far each node is)", Exit: cluster.ExitRefused}
+	return &cluster.Problem{What: what, Do: "the same command again: it finds out how far each node is", Exit: cluster.ExitRefused}
 }
 
 // filesOf are the files of set that a server has not: its authorities, and the

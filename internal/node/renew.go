@@ -389,7 +389,7 @@ func (a *Agent) fetchNext(ctx context.Context, o keyring.Order) error {
 	var next keyring.Next
 	if err := a.agents.Call(limited, o.From, keyring.NextPath, nothing{}, &next); err != nil {
 		return &cluster.Problem{
-			What: "the new authorities cannot be fetched from " + o.From, Err: err, Do: "kuorum certs rotate-ca    (again)", Exit: cluster.ExitNoQuorum,
+			What: "the new authorities cannot be fetched from " + o.From, Err: err, Do: "the same command again", Exit: cluster.ExitNoQuorum,
 		}
 	}
 	return keyring.Store(a.etc, next, o)
