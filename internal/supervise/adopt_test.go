@@ -186,6 +186,35 @@ func TestAdoptedComesBackWithoutItsNeeds(t *testing.T) {
 
 // TestMissedDeathWaitsForNoNeeds: nor does one that has died while there was no supervisor, as both may for want of memory.
 func TestMissedDeathWaitsForNoNeeds(t *testing.T) {
+	st, old := missedDeath(t)
+	processes := trio(st.journal)
+	readyLater(&processes[0])
+	s, leave := running(t, st.dir, processes)
+	eventually(t, "c runs again", func() bool { pid := pids(s)["c"]; return pid != 0 && pid != old })
+	leave()
+	mustStop(t, s)
+}
+
+// TestMissedDeathWaitsForWhatIsReplaced: it may have been ended for that, by a supervisor that got no further.
+func TestMissedDeathWaitsForWhatIsReplaced(t *testing.T) {
+	st, _ := missedDeath(t)
+	processes := trio(st.journal)
+	open := readyLater(&processes[0])
+	processes[1].Digest = "new" // it waits for a
+	processes[2].After, processes[2].With = []string{"b"}, []string{"b"}
+	s, leave := running(t, st.dir, processes)
+	eventually(t, "c waits for b", func() bool {
+		return slices.ContainsFunc(s.Probe(t.Context()), func(c State) bool { return c.Name == "c" && c.Message == "waits for b" })
+	})
+	open()
+	waitReady(t, s)
+	leave()
+	mustStop(t, s)
+}
+
+// missedDeath is a trio whose c, of that process ID, has died while no supervisor ran.
+func missedDeath(t *testing.T) (site, int) {
+	t.Helper()
 	st := newSite(t)
 	first, leave := running(t, st.dir, trio(st.journal))
 	waitReady(t, first)
@@ -195,13 +224,7 @@ func TestMissedDeathWaitsForNoNeeds(t *testing.T) {
 		t.Fatal(err)
 	}
 	eventually(t, "c is gone", func() bool { _, _, err := Find(st.dir, "c"); return err != nil })
-
-	processes := trio(st.journal)
-	readyLater(&processes[0])
-	s, leave := running(t, st.dir, processes)
-	eventually(t, "c runs again", func() bool { pid := pids(s)["c"]; return pid != 0 && pid != old })
-	leave()
-	mustStop(t, s)
+	return st, old
 }
 
 // TestOutdatedIsTold: what still waits to be replaced runs and is ready, and must

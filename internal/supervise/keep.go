@@ -63,12 +63,12 @@ func (s *Supervisor) keep(ctx context.Context, u *unit) {
 	}
 }
 
-// allAdopted tells whether these have run on since an earlier supervisor. What has died beside them starts again as if it had
+// allAdopted tells whether these have run on since an earlier supervisor, and will. What has died beside them starts again as if it had
 // just now: they may not be ready for long, as a balancer is not without a quorum.
 func (s *Supervisor) allAdopted(units []*unit) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return !slices.ContainsFunc(units, func(u *unit) bool { return !u.state.Adopted })
+	return !slices.ContainsFunc(units, func(u *unit) bool { return !u.state.Adopted || u.state.Outdated })
 }
 
 // ensure sees to it that the unit's present version runs, after those it
