@@ -127,26 +127,14 @@ func leads(s cluster.Status) []lead {
 	return list
 }
 
-// vipLead is who holds the virtual IP; false where there is none. Who says that
-// it holds it counts most, and of several the last to take it.
+// vipLead is who holds the virtual IP; false where there is none.
 func vipLead(s cluster.Status) (lead, bool) {
 	l, there := lead{What: lease.VIP}, false
-	byAddress := map[string]string{}
+	l.Leader, l.Since = cluster.VIPHolder(s.Nodes)
 	for _, n := range s.Nodes {
-		byAddress[n.Address] = n.Name
-	}
-	for _, n := range s.Nodes {
-		if n.Status == nil || n.Status.VIP == nil {
-			continue
-		}
-		v := n.Status.VIP
-		there = true
-		l.Term = max(l.Term, uint64(max(0, v.Transitions))) //nolint:gosec // not negative
-		switch {
-		case v.State == cluster.VIPActive && v.Since.After(l.Since):
-			l.Leader, l.Since = n.Name, v.Since
-		case l.Leader == "" && v.Holder != "":
-			l.Leader = byAddress[v.Holder]
+		if n.Status != nil && n.Status.VIP != nil {
+			there = true
+			l.Term = max(l.Term, uint64(max(0, n.Status.VIP.Transitions))) //nolint:gosec // not negative
 		}
 	}
 	return l, there

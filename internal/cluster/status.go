@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"time"
@@ -291,4 +292,27 @@ func Size(n int64) string {
 		return fmt.Sprintf("%d MiB", n>>20)
 	}
 	return fmt.Sprintf("%.1f GiB", float64(n)/(1<<30))
+}
+
+// VIPHolder is the node at which clients find the virtual IP, or nothing, and since when if it says so itself. Of a network
+// in parts each part has a holder: one that reaches the API counts first, then the last to take it. Where the holder's
+// agent is silent the others know whom they hear.
+func VIPHolder(reports []NodeReport) (name string, since time.Time) {
+	var best *VIPStatus
+	heard := ""
+	for _, r := range reports {
+		if r.Status == nil || r.Status.VIP == nil {
+			continue
+		}
+		switch v := r.Status.VIP; {
+		case v.State != VIPActive:
+			heard = cmp.Or(heard, v.Holder)
+		case best == nil || best.Impaired && !v.Impaired || best.Impaired == v.Impaired && v.Since.After(best.Since):
+			best, name, since = v, r.Name, v.Since
+		}
+	}
+	if i := slices.IndexFunc(reports, func(r NodeReport) bool { return r.Address == heard }); best == nil && heard != "" && i >= 0 {
+		name = reports[i].Name
+	}
+	return name, since
 }

@@ -254,7 +254,7 @@ func (d *daemon) Resolve(ctx context.Context, name string) (string, error) {
 		names = append(names, m.Node.Name)
 	}
 	if name == fault.VIP {
-		if holder := holderOf(d.status(ctx).Reports()); holder != "" {
+		if holder, _ := cluster.VIPHolder(d.status(ctx).Reports()); holder != "" {
 			return holder, nil
 		}
 		return "", &cluster.Problem{What: "nobody holds a virtual IP now", Why: "no agent says that its node does", Do: "kuorum leader", Exit: cluster.ExitRefused}
@@ -270,33 +270,34 @@ func (d *daemon) Resolve(ctx context.Context, name string) (string, error) {
 	}
 }
 
-// holderOf is the node that holds the virtual IP, or nothing. One that is cut off still
-// has it: the last to take it counts.
-func holderOf(reports []cluster.NodeReport) string {
-	holder, since := "", time.Time{}
-	for _, r := range reports {
-		if r.Status == nil || r.Status.VIP == nil || r.Status.VIP.State != cluster.VIPActive || r.Status.VIP.Since.Before(since) {
-			continue
-		}
-		holder, since = r.Name, r.Status.VIP.Since
-	}
-	return holder
-}
-
 // leaderOf is the node whose member of etcd leads, or nothing. One that is cut
 // off believes in itself until its election timeout is over: the later term
-// counts.
+// counts. Where the leader's agent is silent its followers name it.
 func leaderOf(reports []cluster.NodeReport) string {
 	leader, term := "", uint64(0)
 	for _, r := range reports {
 		if r.Status == nil || r.Status.Etcd == nil {
 			continue
 		}
-		if e := r.Status.Etcd; e.ID != "" && e.ID == e.Leader && (leader == "" || e.Term > term) {
-			leader, term = r.Name, e.Term
+		if name := followed(r, reports); name != "" && (leader == "" || r.Status.Etcd.Term > term) {
+			leader, term = name, r.Status.Etcd.Term
 		}
 	}
 	return leader
+}
+
+// followed is the node that leads by the word of r's member: r itself, or one that cannot speak for itself.
+func followed(r cluster.NodeReport, reports []cluster.NodeReport) string {
+	e := r.Status.Etcd
+	if e.ID != "" && e.ID == e.Leader {
+		return r.Name
+	}
+	for _, m := range e.Members {
+		if m.ID == e.Leader && slices.ContainsFunc(reports, func(r cluster.NodeReport) bool { return r.Name == m.Name && r.Status == nil }) {
+			return m.Name
+		}
+	}
+	return ""
 }
 
 // Ports are the cables' ends at the switch, by machine.

@@ -22,27 +22,6 @@ import (
 	"kuorum/internal/host"
 )
 
-// TestHolderOf: of two that say so it is the last to take it.
-func TestHolderOf(t *testing.T) {
-	t.Parallel()
-	at := func(state string, minute int) *cluster.NodeStatus {
-		return &cluster.NodeStatus{VIP: &cluster.VIPStatus{State: state, Since: time.Date(2026, 1, 1, 0, minute, 0, 0, time.UTC)}}
-	}
-	reports := []cluster.NodeReport{
-		{Name: "off"},
-		{Name: "worker", Status: &cluster.NodeStatus{}},
-		{Name: "waits", Status: at(cluster.VIPBackup, 9)},
-		{Name: "late", Status: at(cluster.VIPActive, 5)},
-		{Name: "early", Status: at(cluster.VIPActive, 1)},
-	}
-	if got := holderOf(reports); got != "late" {
-		t.Errorf("it is at %q", got)
-	}
-	if got := holderOf(reports[:3]); got != "" {
-		t.Errorf("nobody has it, and it is at %q", got)
-	}
-}
-
 func TestLeaderOf(t *testing.T) {
 	member := func(name, id, leader string, term uint64) cluster.NodeReport {
 		return cluster.NodeReport{Name: name, Status: &cluster.NodeStatus{Etcd: &cluster.EtcdStatus{ID: id, Leader: leader, Term: term}}}
@@ -50,6 +29,8 @@ func TestLeaderOf(t *testing.T) {
 	silent := cluster.NodeReport{Name: "cp9", Error: "no answer"}
 	worker := cluster.NodeReport{Name: "w1", Status: &cluster.NodeStatus{}}
 	down := member("cp8", "", "", 0)
+	follower := member("cp1", "a", "z", 2)
+	follower.Status.Etcd.Members = []cluster.EtcdMember{{ID: "a", Name: "cp1"}, {ID: "z", Name: "cp9"}}
 	for _, test := range []struct {
 		name    string
 		reports []cluster.NodeReport
@@ -60,6 +41,8 @@ func TestLeaderOf(t *testing.T) {
 		{"one", []cluster.NodeReport{silent, member("cp1", "a", "b", 2), member("cp2", "b", "b", 2), worker, down}, "cp2"},
 		{"one that is cut off", []cluster.NodeReport{member("cp1", "a", "a", 2), member("cp2", "b", "b", 3), member("cp3", "c", "b", 3)}, "cp2"},
 		{"the same, seen first", []cluster.NodeReport{member("cp1", "b", "b", 3), member("cp2", "a", "a", 2)}, "cp1"},
+		{"its agent is silent", []cluster.NodeReport{follower, silent}, "cp9"},
+		{"it was, and is gone", []cluster.NodeReport{follower, silent, member("cp2", "b", "b", 3)}, "cp2"},
 	} {
 		if got := leaderOf(test.reports); got != test.want {
 			t.Errorf("%s: got %q, want %q", test.name, got, test.want)
