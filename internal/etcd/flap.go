@@ -102,7 +102,7 @@ func (c *Client) Yield(ctx context.Context, heirs []netip.Addr) (heir string, te
 	if err := c.MoveLeader(ctx, s.Members[i].ID); err != nil {
 		return "", 0, err
 	}
-	return s.Members[i].Name, c.Status(ctx).Term, nil
+	return s.Members[i].Name, max(s.Term+1, c.Status(ctx).Term), nil // it may not have applied an entry of the new term yet
 }
 
 func isAt(m cluster.EtcdMember, address netip.Addr) bool {

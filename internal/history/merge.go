@@ -29,8 +29,9 @@ type Line struct {
 
 // event is one change, and what each node says of it.
 type event struct {
-	Change                   // as who was first has it
-	said   map[string]string // why, by node
+	Change                      // as who was first has it
+	said   map[string]string    // why, by node
+	seen   map[string]time.Time // when, by node
 }
 
 // Merge makes one account of what several nodes have seen, the oldest line first. What
@@ -62,11 +63,15 @@ func events(changes []Change) []*event {
 	})
 	var list []*event
 	for _, c := range changes {
-		known := slices.IndexFunc(list, func(e *event) bool { return e.is(c) })
+		known := len(list) - 1
+		for known >= 0 && !list[known].is(c) {
+			known--
+		}
 		if known < 0 {
-			list, known = append(list, &event{Change: c, said: map[string]string{}}), len(list)
+			list, known = append(list, &event{Change: c, said: map[string]string{}, seen: map[string]time.Time{}}), len(list)
 		}
 		e := list[known]
+		e.seen[c.By] = c.At
 		e.From = cmp.Or(e.From, c.From)
 		e.said[c.By] = cmp.Or(c.Why, e.said[c.By])
 	}
@@ -74,19 +79,19 @@ func events(changes []Change) []*event {
 }
 
 // is tells whether c is the same event. In a term there is one leader of etcd, whenever
-// a node has seen it first; a lease says when it was taken. The virtual IP has no
-// terms, and a server tells each of its own turns once.
+// a node has seen it first; who sees it begin twice has seen a restore, with which terms begin anew.
+// A lease says when it was taken. The virtual IP has no terms, and a server tells each of its own turns once.
 func (e *event) is(c Change) bool {
 	if e.What != c.What || e.To != c.To || e.Term != c.Term {
 		return false
 	}
+	seen, told := e.seen[c.By]
 	if c.What == Etcd {
-		return true
+		return !told || seen.Equal(c.At)
 	}
 	if c.At.Sub(e.At).Abs() > near {
 		return false
 	}
-	_, told := e.said[c.By]
 	return c.Term != 0 || !told && (e.From == "" || c.From == "" || e.From == c.From)
 }
 

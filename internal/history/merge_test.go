@@ -68,6 +68,13 @@ func TestMerge(t *testing.T) {
 		"nobody has taken it": {[]Change{
 			by("cp1", died, lead(9, Scheduler, "cp1", "", 1)),
 		}, []string{"9s scheduler cp1> its process died [cp1]"}},
+		"terms begin anew after a restore": {[]Change{
+			by("cp1", "", lead(0, Etcd, "", "cp1", 2)),
+			by("cp1", "", lead(50, Etcd, "cp1", "cp2", 3)),
+			by("cp1", order, lead(50, Etcd, "cp1", "cp2", 3)),
+			by("cp1", "", lead(90, Etcd, "cp2", "cp1", 2)),
+			by("cp3", "", lead(91, Etcd, "", "cp1", 2)),
+		}, []string{"0s etcd >cp1  [cp1]", "50s etcd cp1>cp2 handed over by order [cp1]", "1m30s etcd cp2>cp1  [cp1 cp3]"}},
 		"one was off while others led": {[]Change{
 			by("cp3", "", lead(0, Etcd, "", "cp1", 2)),
 			by("cp3", "elected in term 6", lead(90, Etcd, "cp1", "cp1", 6)),

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/google/go-cmp/cmp/cmpopts"
 
 	"kuorum/internal/cluster"
 	"kuorum/internal/history"
@@ -262,7 +263,13 @@ func TestTellHistory(t *testing.T) {
 // raft is a member that counts what it is asked.
 type raft struct {
 	status  cluster.EtcdStatus
-	members int // how often its list was asked for
+	members int    // how often its list was asked for
+	agreed  uint64 // the term that it tells once a quorum has answered; 0: none does
+}
+
+func (r *raft) Agrees(context.Context) bool {
+	r.status.Term = max(r.status.Term, r.agreed)
+	return r.agreed != 0
 }
 
 func (r *raft) Statuses(context.Context) []cluster.EtcdStatus {
@@ -301,13 +308,35 @@ func TestLookAtEtcd(t *testing.T) {
 		{"a9", 7, "", "", 6},
 	} {
 		r.status = cluster.EtcdStatus{Error: step.fails, Leader: step.leader, Term: step.term, Members: members}
+		r.agreed = step.term
 		got, want := led.look(t.Context(), r), []history.Sight(nil)
 		if step.want != "" {
 			want = []history.Sight{{What: history.Etcd, Holder: step.want, Term: step.term}}
 		}
-		if diff := cmp.Diff(want, got); diff != "" || r.members != step.asked {
+		if diff := cmp.Diff(want, got, cmpopts.IgnoreFields(history.Sight{}, "Since")); diff != "" || r.members != step.asked {
 			t.Errorf("%+v: its list was asked for %d times (-want +got):\n%s", step, r.members, diff)
 		}
+	}
+}
+
+// TestNoElectionIsMadeUp: a member that catches up names today's leader with an old term, and a look may be written
+// down after a handover that came later.
+func TestNoElectionIsMadeUp(t *testing.T) {
+	r := &raft{status: cluster.EtcdStatus{Leader: "a2", Term: 2, Members: []cluster.EtcdMember{{ID: "a2", Name: "cp2"}}}}
+	led := &ledMember{}
+	if got := led.look(t.Context(), r); got != nil {
+		t.Errorf("while it is behind it sees %+v", got)
+	}
+	r.agreed = 3
+	seen := led.look(t.Context(), r)
+	if len(seen) != 1 || seen[0].Term != 3 {
+		t.Fatalf("when it has caught up it sees %+v", seen)
+	}
+	dir := t.TempDir()
+	book := history.NewBook(filepath.Join(dir, "leaders"), filepath.Join(dir, "vip"), "cp2")
+	err := errors.Join(book.Explain(history.Sight{What: history.Etcd, Holder: "cp1", Term: 4}, "handed over"), book.See(seen[0], ""))
+	if account, other := book.Account(nil); err != nil || other != nil || len(account.Changes) != 1 {
+		t.Errorf("it tells %+v: %v, %v", account, err, other)
 	}
 }
 

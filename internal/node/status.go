@@ -173,15 +173,20 @@ type ledMember struct {
 type members interface {
 	Statuses(ctx context.Context) []cluster.EtcdStatus
 	Status(ctx context.Context) cluster.EtcdStatus
+	Agrees(ctx context.Context) bool
 }
 
 // look asks for the names of members only when another leads, or in another term.
 func (l *ledMember) look(ctx context.Context, own members) []history.Sight {
+	began := time.Now() // the Book may learn of a handover before it is told of this
 	s := etcd.Newest(own.Statuses(ctx))
 	if s.Error != "" || s.Leader == "" {
 		return nil
 	}
 	if s.Leader != l.id || s.Term != l.sight.Term {
+		if !own.Agrees(ctx) { // a member names a new leader at once, and the term of the last entry that it has applied
+			return nil
+		}
 		s = own.Status(ctx)
 		i := slices.IndexFunc(s.Members, func(m cluster.EtcdMember) bool { return m.ID == s.Leader })
 		if i < 0 || s.Members[i].Name == "" {
@@ -189,6 +194,7 @@ func (l *ledMember) look(ctx context.Context, own members) []history.Sight {
 		}
 		l.id, l.sight = s.Leader, history.Sight{What: history.Etcd, Holder: s.Members[i].Name, Term: s.Term}
 	}
+	l.sight.Since = began
 	return []history.Sight{l.sight}
 }
 
