@@ -209,6 +209,7 @@ func (a *Agent) keepZones(ctx context.Context) error {
 		Own:      []string{a.machine.Spec.Spec.DNS.Address, a.machine.Spec.DNSServiceIP().String()},
 		Dir:      component.CustomDNSDir(), Scratch: filepath.Join(component.RunDir, "dns-trial"),
 		Ready: component.DNSReady(), API: api, Log: a.options.Log,
+		Restart: func(ctx context.Context) error { return a.supervisor.Restart(ctx, "coredns", nil) },
 	})
 	a.zones.Store(keeper)
 	keeper.Run(ctx)

@@ -29,8 +29,9 @@ const (
 
 	// again is when it looks once more: at files that somebody may have changed, and at what was
 	// refused, since that may have been for want of something else.
-	again = time.Minute
-	soon  = time.Second // when CoreDNS was not ready
+	again  = time.Minute
+	soon   = time.Second     // when CoreDNS was not ready
+	awhile = 5 * time.Second // when the API was away
 	// settled is when CoreDNS has read a change: it looks for one every 7.5 to 12.5 s, and takes a moment.
 	settled = 15 * time.Second
 )
@@ -38,6 +39,8 @@ const (
 // errNotReady says that a change must wait. A CoreDNS that begins, or reads them again, reads its files
 // twice, and takes what it has read the second time for what it serves: what changes in between would never be.
 var errNotReady = errors.New("CoreDNS is not ready yet")
+
+var errNoAPI = errors.New("the change waits for the API: without that CoreDNS would forget all Services")
 
 // API tells of a collection as kubeapi.Client.Follow does.
 type API interface {
@@ -54,6 +57,7 @@ type Config struct {
 	Dir      string                      // what its Corefile imports
 	Scratch  string                      // a directory for the trial; it is removed before and after
 	Ready    func(context.Context) error // whether the machine's own serves
+	Restart  func(context.Context) error // has the machine's own begin anew; it fails if none runs
 	API      API
 	Log      *slog.Logger
 }
@@ -146,6 +150,9 @@ func (k *Keeper) align(ctx context.Context) time.Duration {
 		k.Log.Warn("the DNS zones here are not as the cluster has them", "name", object, "reason", err)
 	}
 	k.refused = err
+	if errors.Is(err, errNoAPI) {
+		return awhile
+	}
 	return again
 }
 
@@ -168,7 +175,14 @@ func (k *Keeper) change(ctx context.Context, data map[string]string) error {
 	}
 	k.Log.Info("the DNS zones change", "from", object, "files", len(wanted))
 	k.written = time.Now()
-	return replace(k.Dir, have, wanted)
+	unready := !k.waits.IsZero() && k.Ready(ctx) != nil
+	if err := replace(k.Dir, have, wanted); err != nil || !unready {
+		return err
+	}
+	if err := k.Restart(ctx); err != nil { // it may only be slow to begin: see errNotReady
+		k.Log.Info("the zones are read when CoreDNS begins the next time", "reason", err)
+	}
+	return nil
 }
 
 // begins tells whether CoreDNS may be about to be ready. One that is not for long may end again and again
@@ -192,7 +206,10 @@ func (k *Keeper) judge(ctx context.Context, files map[string]string) error {
 		return err
 	}
 	if len(files) == 0 || k.try(ctx, nil) != nil {
-		return errors.New("the change waits for the API: without that CoreDNS would forget all Services")
+		return errNoAPI
+	}
+	if err = k.try(ctx, files); !errors.Is(err, errUnknown) { // the API may have come back in between
+		return err
 	}
 	return fmt.Errorf("%w; hosts and template in an override need fallthrough, and no server block may be for the cluster's domain or one above it", err)
 }

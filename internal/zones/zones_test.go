@@ -274,12 +274,21 @@ func TestChangeWaitsForTheAPI(t *testing.T) {
 			t.Errorf("%v: %v, and in service is %v", data, err, have)
 		}
 	}
+	k.heed(kubeapi.Event{Kind: kubeapi.Synced})
+	if next := k.align(t.Context()); next >= settled {
+		t.Errorf("it looks for the API again after %v only", next)
+	}
 }
 
 // TestCorrectionReachesACrashLoop: a zone may loop by another resolver, which no trial shows.
 func TestCorrectionReachesACrashLoop(t *testing.T) {
 	k, _ := newKeeper(t)
 	k.pause, k.Ready = time.Hour, func(context.Context) error { return errors.New("nobody listens") }
+	var restartedWith map[string]string
+	k.Restart = func(context.Context) (err error) {
+		restartedWith, err = read(k.Dir)
+		return err
+	}
 	data := map[string]string{"a.server": zone("a.test", "192.0.2.1")}
 	if err := k.change(t.Context(), data); !errors.Is(err, errNotReady) {
 		t.Errorf("while CoreDNS may begin: %v", err)
@@ -287,6 +296,28 @@ func TestCorrectionReachesACrashLoop(t *testing.T) {
 	k.waits = k.waits.Add(-k.pause)
 	if err := k.change(t.Context(), data); err != nil {
 		t.Errorf("when it has not for long: %v", err)
+	}
+	if len(restartedWith) != 1 {
+		t.Error("one that is only slow to begin would never serve the zone: it is not started again")
+	}
+}
+
+// TestAPIThatComesBack: it is away in the first trial only, and the zones are not blamed for that.
+func TestAPIThatComesBack(t *testing.T) {
+	k, _ := newKeeper(t)
+	dir := t.TempDir()
+	program, err := filepath.Abs(coreDNS)
+	if err != nil {
+		t.Fatal(err)
+	}
+	k.CoreDNS = filepath.Join(dir, "coredns")
+	without := filepath.Join(dir, "Corefile")
+	script := fmt.Sprintf("#!/bin/sh\nmkdir %[1]s/tried 2>/dev/null && exec %[2]s -conf %[3]s\nexec %[2]s \"$@\"\n", dir, program, without)
+	if err := errors.Join(os.WriteFile(k.CoreDNS, []byte(script), 0o700), os.WriteFile(without, corefile(t, component.TrialAddress, ""), 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	if err := k.change(t.Context(), map[string]string{"a.server": zone("a.test", "192.0.2.1")}); err != nil {
+		t.Error(err)
 	}
 }
 
