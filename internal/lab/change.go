@@ -254,7 +254,7 @@ func (d *daemon) Resolve(ctx context.Context, name string) (string, error) {
 		names = append(names, m.Node.Name)
 	}
 	if name == fault.VIP {
-		if holder, _ := cluster.VIPHolder(d.status(ctx).Reports()); holder != "" {
+		if holder, _ := cluster.VIPHolder(running(d.status(ctx))); holder != "" {
 			return holder, nil
 		}
 		return "", &cluster.Problem{What: "nobody holds a virtual IP now", Why: "no agent says that its node does", Do: "kuorum leader", Exit: cluster.ExitRefused}
@@ -262,12 +262,18 @@ func (d *daemon) Resolve(ctx context.Context, name string) (string, error) {
 	if name != fault.Leader {
 		return "", fault.CheckName("machine", name, append(names, fault.Words()...))
 	}
-	if leader := leaderOf(d.status(ctx).Reports()); leader != "" {
+	if leader := leaderOf(running(d.status(ctx))); leader != "" {
 		return leader, nil
 	}
 	return "", &cluster.Problem{
 		What: "there is no leader now", Why: "no member of etcd on the lab's machines says that it leads", Do: "kuorum etcd status", Exit: cluster.ExitNoQuorum,
 	}
+}
+
+// running are the reports of nodes that are on and stay so. Others may be named as leader or holder for a moment yet.
+func running(s Status) []cluster.NodeReport {
+	s.Machines = slices.DeleteFunc(slices.Clone(s.Machines), func(m MachineStatus) bool { return m.Power == PowerOff || m.Stopping })
+	return s.Reports()
 }
 
 // leaderOf is the node whose member of etcd leads, or nothing. One that is cut

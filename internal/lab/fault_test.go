@@ -48,6 +48,10 @@ func TestLeaderOf(t *testing.T) {
 			t.Errorf("%s: got %q, want %q", test.name, got, test.want)
 		}
 	}
+	lost := Status{Machines: []MachineStatus{{Name: "cp1", Node: true, Power: PowerOn, Agent: follower.Status}, {Name: "cp9", Node: true, Power: PowerOff}}}
+	if got := leaderOf(running(lost)); got != "" {
+		t.Errorf("%s leads, though it is off", got)
+	}
 }
 
 // TestFaultsOfALab goes through the control socket's handler as far as it goes
