@@ -12,11 +12,11 @@ import (
 func TestWithCluster(t *testing.T) {
 	t.Parallel()
 	for text, want := range map[string]string{
-		"kuorum etcd rebuild cp1":                      "kuorum -c b etcd rebuild cp1",
-		"kuorum etcd compact && kuorum etcd defrag":    "kuorum -c b etcd compact && kuorum -c b etcd defrag",
-		"no pages (kuorum etcd status)\nkuorum status": "no pages (kuorum -c b etcd status)\nkuorum -c b status",
-		"kuorum lab console cp1 -- kuorum doctor":      "kuorum -c b lab console cp1 -- kuorum doctor",
-		"kuorum logs b": "kuorum -c b logs b",
+		"kuorum etcd rebuild cp1":                       "kuorum -c b etcd rebuild cp1",
+		"kuorum etcd compact && kuorum etcd defrag":     "kuorum -c b etcd compact && kuorum -c b etcd defrag",
+		"no pages (kuorum etcd status)\nkuorum status":  "no pages (kuorum -c b etcd status)\nkuorum -c b status",
+		"kuorum lab console cp1 -- kuorum doctor":       "kuorum -c b lab console cp1 -- kuorum doctor",
+		"kuorum logs b etcd --follow":                   "kuorum -c b logs b etcd --follow",
 		"kuorum list shows it; kuorum down removes it":  "kuorum list shows it; kuorum -c b down removes it",
 		"kuorum down b, or kuorum up b":                 "",
 		"kuorum -c b status":                            "",

@@ -142,7 +142,7 @@ func (a *app) asRoot() string {
 // print shows a problem as people read it: what, why, what to do.
 func (a *app) print(p *cluster.Problem) {
 	w := a.process.Err
-	fmt.Fprintf(w, "error: %s\n", p.What)
+	fmt.Fprintf(w, "error: %s\n", a.addressed(p.What))
 	why := p.Why
 	if p.Err != nil {
 		why = strings.TrimPrefix(why+": "+p.Err.Error(), ": ")
