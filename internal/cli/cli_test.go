@@ -97,7 +97,7 @@ func TestTailer(t *testing.T) {
 		}
 	}
 	var out bytes.Buffer
-	tail := tailer{out: &out, offsets: map[string]int64{}}
+	tail := tailer{out: &out, places: map[string]place{}}
 	step := func(do func(name, path string) error, want string) {
 		t.Helper()
 		out.Reset()
@@ -146,15 +146,58 @@ func TestTailer(t *testing.T) {
 	step(tail.grow, fmt.Sprintf("%-24s last\n%-24s lines\n", "etcd", "etcd"))
 }
 
+// TestTailerAcrossRotations: each line is printed once, whoever empties or renames the log.
+func TestTailerAcrossRotations(t *testing.T) {
+	type files map[string]string
+	for name, steps := range map[string][]files{
+		"emptied by hand":         {{"a.log": "1\n", "a.log.1": "long ago\n"}, {"a.log": ""}, {"a.log": "2\n3\n"}},
+		"renamed, with a date":    {{"a.log": "1\n"}, {"a-2026.log": "1\n2\n", "a.log": ""}, {"a.log": "3\n"}},
+		"as long again by then":   {{"a.log": "1\n"}, {"a.log.1": "1\n2\n", "a.log": "3\n"}},
+		"copied, not yet emptied": {{"a.log": "1\n"}, {"a.log.1": "1\n2\n", "a.log": "1\n2\n"}, {"a.log": "3\n"}},
+	} {
+		var out bytes.Buffer
+		dir, tail := t.TempDir(), tailer{out: &out, places: map[string]place{}}
+		read := func(name, path string) error { return tail.start(name, path, 1) }
+		for _, step := range steps {
+			for file, data := range step {
+				if err := os.WriteFile(filepath.Join(dir, file), []byte(data), 0o600); err != nil {
+					t.Fatal(err)
+				}
+			}
+			if err := read("a", filepath.Join(dir, "a.log")); err != nil {
+				t.Fatal(err)
+			}
+			read = tail.grow
+		}
+		if got := out.String(); got != "1\n2\n3\n" {
+			t.Errorf("%s: got %q", name, got)
+		}
+	}
+}
+
 func TestTailerEndsWithItsContext(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		tail := tailer{out: &bytes.Buffer{}, offsets: map[string]int64{}}
+		tail := tailer{out: &bytes.Buffer{}, places: map[string]place{}}
 		if err := tail.follow(ctx, map[string]string{"etcd": "/nowhere/etcd.log"}); err != nil {
 			t.Errorf("the end of following is no error: %v", err)
 		}
 	})
+}
+
+func TestLeftOut(t *testing.T) {
+	status := lab.Status{Name: "a", Machines: []lab.MachineStatus{
+		{Name: "cp1", Role: cluster.RoleServer, Node: true, Power: lab.PowerOn}, {Name: "w1", Role: cluster.RoleWorker, Node: true, Power: lab.PowerOff},
+	}}
+	problem, ok := errors.AsType[*cluster.Problem](leftOut(status, []string{"a.tar"}))
+	if !ok || problem.What != "not imported on w1" || problem.ExitCode() != cluster.ExitDegraded {
+		t.Errorf("with a machine that is off: %v", problem)
+	}
+	status.Machines[1].Power = lab.PowerOn
+	if err := leftOut(status, []string{"a.tar"}); err != nil {
+		t.Errorf("with all on: %v", err)
+	}
 }
 
 func TestTakeNode(t *testing.T) {

@@ -22,6 +22,9 @@ func (a *app) imageCommand() *cobra.Command {
 	cmd.AddCommand(&cobra.Command{
 		Use:   "import FILE...",
 		Short: "Give image archives (OCI or docker, plain or gzip) to every machine",
+		Long: `Give image archives (OCI or docker, plain or gzip) to every machine.
+
+Machines that are off are left out and named: the exit code is 3 then.`,
 		Example: `  docker save -o app.tar app:1 && kuorum image import app.tar
   kubectl create deployment app --image app:1`,
 		Args: cobra.MinimumNArgs(1),
@@ -48,12 +51,32 @@ func (a *app) importImages(ctx context.Context, files []string) error {
 	if err != nil {
 		return err
 	}
+	if _, err := someMachine(status); err != nil {
+		return err
+	}
 	for _, file := range files {
 		if err := a.importImage(ctx, l, status, file, names[file]); err != nil {
 			return err
 		}
 	}
-	return nil
+	return leftOut(status, files)
+}
+
+// leftOut is a problem if machines were off: pods that come to them later would not find the images.
+func leftOut(status lab.Status, files []string) error {
+	var off []string
+	for _, m := range withPods(status) {
+		if m.Power != lab.PowerOn {
+			off = append(off, m.Name)
+		}
+	}
+	if len(off) == 0 {
+		return nil
+	}
+	return &cluster.Problem{
+		What: "not imported on " + strings.Join(off, ", "), Why: "what is off is given no image, nor when it starts",
+		Do: "kuorum up " + status.Name + " && kuorum image import " + strings.Join(files, " "), Exit: cluster.ExitDegraded,
+	}
 }
 
 func (a *app) importImage(ctx context.Context, l *lab.Lab, status lab.Status, file string, images []string) error {
@@ -73,11 +96,9 @@ func (a *app) importImage(ctx context.Context, l *lab.Lab, status lab.Status, fi
 		full = append(full, lab.FullImageName(image))
 	}
 	for _, m := range machines {
-		said := strings.Join(full, " ")
-		if m.Power != lab.PowerOn {
-			said = "off: not imported there"
+		if m.Power == lab.PowerOn {
+			a.talk("%s: %s\n", m.Name, strings.Join(full, " "))
 		}
-		a.talk("%s: %s\n", m.Name, said)
 	}
 	_, err := fmt.Fprintln(a.process.Out, file)
 	return err

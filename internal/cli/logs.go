@@ -71,7 +71,7 @@ func (a *app) logs(ctx context.Context, o logOptions) error {
 	} else if o.tail < 0 {
 		o.tail = 10
 	}
-	t := tailer{out: a.process.Out, offsets: map[string]int64{}, prefix: len(files) > 1}
+	t := tailer{out: a.process.Out, places: map[string]place{}, prefix: len(files) > 1}
 	for _, name := range sortedKeys(files) {
 		if err := t.start(name, files[name], o.tail); err != nil {
 			return err
@@ -110,21 +110,28 @@ func sortedKeys[V any](m map[string]V) []string {
 
 // tailer prints files from some line on and goes on as they grow.
 type tailer struct {
-	out     io.Writer
-	offsets map[string]int64 // by component
-	prefix  bool
+	out    io.Writer
+	places map[string]place // by component
+	prefix bool
+}
+
+// place is how far a log has been printed.
+type place struct {
+	offset int64
+	older  os.FileInfo // what had been rotated away last by then, if anything
 }
 
 // start prints the last lines of a log, all of them when lines is negative.
 func (t *tailer) start(name, path string, lines int) error {
+	_, last := lastPart(path)
 	data, err := os.ReadFile(path)
+	t.places[name] = place{offset: int64(len(data)), older: last}
 	if errors.Is(err, os.ErrNotExist) {
 		return nil
 	}
 	if err != nil {
 		return fmt.Errorf("cannot read the log of %s: %w", name, err)
 	}
-	t.offsets[name] = int64(len(data))
 	for _, part := range olderParts(path) {
 		if lines >= 0 && bytes.Count(data, []byte("\n")) >= lines {
 			break
@@ -145,6 +152,16 @@ func olderParts(path string) []string {
 	dated, _ := filepath.Glob(strings.TrimSuffix(path, ".log") + "-[0-9]*.log") // the patterns are right
 	slices.Reverse(dated)
 	return append(parts, dated...)
+}
+
+// lastPart is the first of olderParts, or nothing.
+func lastPart(path string) (string, os.FileInfo) {
+	for _, part := range olderParts(path) {
+		if info, err := os.Stat(part); err == nil {
+			return part, info
+		}
+	}
+	return "", nil
 }
 
 func lastLines(data []byte, lines int) []byte {
@@ -179,8 +196,7 @@ func (t *tailer) write(name string, data []byte) error {
 	return lines.Err()
 }
 
-// follow prints what is added until ctx ends. A file that has become shorter
-// was rotated: the rest is in NAME.1, and it is read from its start.
+// follow prints what is added until ctx ends, also across a rotation.
 func (t *tailer) follow(ctx context.Context, files map[string]string) error {
 	tick := time.NewTicker(200 * time.Millisecond)
 	defer tick.Stop()
@@ -208,19 +224,28 @@ func (t *tailer) grow(name, path string) error {
 	if err != nil {
 		return fmt.Errorf("cannot read the log of %s: %w", name, err)
 	}
-	var rest []byte
-	if seen := t.offsets[name]; info.Size() < seen {
-		if older, err := os.ReadFile(path + ".1"); err == nil && int64(len(older)) > seen {
-			rest = older[seen:]
-		}
-		t.offsets[name] = 0
-	}
-	data, err := io.ReadAll(io.NewSectionReader(f, t.offsets[name], info.Size()-t.offsets[name]))
+	at, rest := t.places[name].after(path, info.Size())
+	data, err := io.ReadAll(io.NewSectionReader(f, at.offset, info.Size()-at.offset))
 	if err != nil {
 		return fmt.Errorf("cannot read the log of %s: %w", name, err)
 	}
-	t.offsets[name] += int64(len(data))
+	at.offset += int64(len(data))
+	t.places[name] = at
 	return t.write(name, append(rest, data...))
+}
+
+// after is where to go on in a log that has that size now, and what was rotated away of it unseen. A new
+// older part is a rotation once the log is shorter than that: it is emptied a moment after the copy is there.
+func (p place) after(path string, size int64) (place, []byte) {
+	part, last := lastPart(path)
+	if last != nil && (p.older == nil || !os.SameFile(p.older, last)) && size < last.Size() {
+		older, _ := os.ReadFile(part) // what is gone is gone
+		return place{older: last}, older[min(p.offset, int64(len(older))):]
+	}
+	if size < p.offset { // somebody has emptied it
+		p.offset = 0
+	}
+	return p, nil
 }
 
 func (a *app) completeLogs(cmd *cobra.Command, args []string, word string) ([]string, cobra.ShellCompDirective) {

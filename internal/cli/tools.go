@@ -62,8 +62,20 @@ func (a *app) toolOnMachine(name string, args []string) error {
 		"crictl":  {"CONTAINER_RUNTIME_ENDPOINT": "unix://" + component.ContainerdSocket, "IMAGE_SERVICE_ENDPOINT": "unix://" + component.ContainerdSocket},
 		"ctr":     {"CONTAINERD_ADDRESS": component.ContainerdSocket, "CONTAINERD_NAMESPACE": "k8s.io"},
 	}[name]
+	if name == "ctr" {
+		args = withRegistries(args)
+	}
 	path := filepath.Join(component.BundleLink, "bin", name)
 	return become(path, append([]string{path}, args...), a.environ(env))
+}
+
+// withRegistries has ctr pull from where kubelet's images come: by itself it knows of no mirror. A later --hosts-dir counts.
+func withRegistries(args []string) []string {
+	i := slices.Index(args, "pull")
+	if i < 1 || !slices.Contains([]string{"images", "image", "i"}, args[i-1]) {
+		return args
+	}
+	return slices.Insert(slices.Clone(args), i+1, "--hosts-dir", component.RegistriesDir)
 }
 
 // kubeconfigs are files for kubectl: its user's own before the administrator's. It writes into the first that is there what is

@@ -84,11 +84,11 @@ disabled_plugins = [
 [plugins.'io.containerd.cri.v1.runtime'.containerd.runtimes.runc.options]
   BinaryName = '%s'
   SystemdCgroup = false
-`, ContainerdSocket, PauseImage, registriesDir, !m.LowerOOM, filepath.Join(m.Bundle, "bin"), plugins, m.bin("runc"))
+`, ContainerdSocket, PauseImage, RegistriesDir, !m.LowerOOM, filepath.Join(m.Bundle, "bin"), plugins, m.bin("runc"))
 }
 
-// registriesDir is where containerd, and whoever knows it, looks for what is said of registries.
-const registriesDir = "/etc/containerd/certs.d"
+// RegistriesDir is where containerd, and whoever knows it, looks for what is said of registries.
+const RegistriesDir = "/etc/containerd/certs.d"
 
 // registries are the mirrors, and in a lab the host behind them, which fetches what nobody there could.
 func registries(m Machine) []File {
@@ -107,7 +107,7 @@ func registries(m Machine) []File {
 }
 
 // defaultRegistry is of those that have no file of their own.
-const defaultRegistry = registriesDir + "/_default/hosts.toml"
+const defaultRegistry = RegistriesDir + "/_default/hosts.toml"
 
 // Mirrors has a file for each registry that has some. The registry itself is asked last: containerd
 // knows where it is. A mirror that is lost may not cost more than a moment: pods wait.
@@ -122,7 +122,7 @@ func Mirrors(spec *cluster.Spec) []File {
 		if name == cluster.AllRegistries {
 			name = "_default"
 		}
-		files = append(files, File{Path: filepath.Join(registriesDir, name, "hosts.toml"), Data: text, Mode: 0o644, Reread: true})
+		files = append(files, File{Path: filepath.Join(RegistriesDir, name, "hosts.toml"), Data: text, Mode: 0o644, Reread: true})
 	}
 	return files
 }

@@ -38,6 +38,9 @@ func CheckImage(file string) ([]string, error) {
 }
 
 func checkImage(file string) ([]string, error) {
+	if info, err := os.Stat(file); err == nil && !info.Mode().IsRegular() {
+		return nil, errors.New("it is no regular file, and has to be read once for each machine")
+	}
 	f, err := os.Open(file)
 	if err != nil {
 		return nil, err

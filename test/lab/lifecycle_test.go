@@ -359,6 +359,7 @@ func TestImagesAreFetched(t *testing.T) {
 		}
 		return nil
 	})
+	l.run(t, "ctr", "images", "pull", there+":latest")
 }
 
 // TestPodNetworkOfSomebodyElse: with the backend none a node waits for the CNI plugin of its owner,
