@@ -200,6 +200,31 @@ func TestLeftOut(t *testing.T) {
 	}
 }
 
+// TestByWorth: a snapshot is taken of the first.
+func TestByWorth(t *testing.T) {
+	on := func(name string, e cluster.EtcdStatus) lab.MachineStatus {
+		e.ID, e.Alarms = name, []cluster.EtcdAlarm{{Member: "damaged", Kind: "CORRUPT"}}
+		return lab.MachineStatus{Name: name, Power: lab.PowerOn, Agent: &cluster.NodeStatus{Etcd: &e}}
+	}
+	want := []lab.MachineStatus{
+		on("whole", cluster.EtcdStatus{Leader: "x", AppliedIndex: 9}),
+		on("behind", cluster.EtcdStatus{Leader: "x", AppliedIndex: 5}),
+		on("without a quorum", cluster.EtcdStatus{AppliedIndex: 8}),
+		on("cut off for long", cluster.EtcdStatus{AppliedIndex: 1}),
+		{Name: "its agent is silent", Power: lab.PowerOn},
+		on("damaged", cluster.EtcdStatus{Leader: "x", AppliedIndex: 10}),
+		on("dead", cluster.EtcdStatus{Error: "refused"}),
+		{Name: "off", Power: lab.PowerOff},
+	}
+	for i, better := range want {
+		for _, worse := range want[i+1:] {
+			if byWorth(better, worse) >= 0 || byWorth(worse, better) <= 0 {
+				t.Errorf("%q does not come before %q", better.Name, worse.Name)
+			}
+		}
+	}
+}
+
 func TestTakeNode(t *testing.T) {
 	for _, tc := range []struct {
 		args []string

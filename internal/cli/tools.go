@@ -193,8 +193,7 @@ func (a *app) etcdctl(l *lab.Lab, args []string) error {
 	return host.ExecInNetwork(pid, path, append([]string{"etcdctl"}, args...), env)
 }
 
-// bestFirst are the endpoints of all members, those on machines that are on before the others; and if look tells what agents
-// say, those before that follow a leader: where only the first is asked, another would give old data, and not say so.
+// bestFirst are the endpoints of all members, in the order of byWorth as far as look tells of them.
 func (a *app) bestFirst(l *lab.Lab, look func(context.Context) (lab.Status, error)) []string {
 	endpoints := component.ClientURLs(l.Nodes())
 	status, err := look(a.context)
@@ -202,17 +201,47 @@ func (a *app) bestFirst(l *lab.Lab, look func(context.Context) (lab.Status, erro
 		return endpoints // whoever needs the lab to run says so
 	}
 	rank := map[string]int{}
-	for _, m := range status.Machines {
-		at := component.ClientURL(cluster.Node{Address: m.Address})
-		switch {
-		case m.Power != lab.PowerOn:
-			rank[at] = 2
-		case m.Agent == nil || m.Agent.Etcd == nil || m.Agent.Etcd.Leader == "":
-			rank[at] = 1
-		}
+	for i, m := range slices.SortedStableFunc(slices.Values(status.Machines), byWorth) {
+		rank[component.ClientURL(cluster.Node{Address: m.Address})] = i
 	}
 	slices.SortStableFunc(endpoints, func(a, b string) int { return cmp.Compare(rank[a], rank[b]) })
 	return endpoints
+}
+
+// byWorth puts the machine first whose member of etcd has the best data. Where only the first is asked, another
+// would give old or damaged data and not say so, or be waited for without end.
+func byWorth(a, b lab.MachineStatus) int {
+	doubtA, appliedA := worth(a)
+	doubtB, appliedB := worth(b)
+	return cmp.Or(cmp.Compare(doubtA, doubtB), cmp.Compare(appliedB, appliedA))
+}
+
+// worth is how much speaks against a machine's member, and the last entry that it has applied.
+func worth(m lab.MachineStatus) (doubt int, applied uint64) {
+	const (
+		follows = iota
+		leaderless
+		unknown
+		corrupt
+		down
+		off
+	)
+	if m.Power != lab.PowerOn {
+		return off, 0
+	}
+	if m.Agent == nil || m.Agent.Etcd == nil {
+		return unknown, 0
+	}
+	switch e := m.Agent.Etcd; {
+	case e.Error != "":
+		return down, 0
+	case slices.Contains(e.Alarms, cluster.EtcdAlarm{Member: e.ID, Kind: alarmCorrupt}):
+		return corrupt, e.AppliedIndex
+	case e.Leader == "":
+		return leaderless, e.AppliedIndex
+	default:
+		return follows, e.AppliedIndex
+	}
 }
 
 // runtimeTool runs on the machine itself: crictl and ctr need its sockets and its files.
