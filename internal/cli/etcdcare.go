@@ -72,7 +72,11 @@ func (w *etcdWork) defrag(ctx context.Context, names []string, order defragOrder
 			return w.app.printSteps(w.defragSteps(todo...))
 		}
 		m := todo[0]
-		if err := step.Run(ctx, w.defragSteps(m), w.app.newProgress()); err != nil {
+		steps := w.defragSteps(m)
+		if len(done) > 0 {
+			steps = steps[1:] // it has just waited
+		}
+		if err := step.Run(ctx, steps, w.app.newProgress()); err != nil {
 			return err
 		}
 		done = append(done, m.ID)
@@ -135,13 +139,15 @@ func defragPlan(e advise.Etcd, ids []string, order defragOrder) ([]advise.Member
 	return plan, err
 }
 
+// defragSteps wait after each member, and before the first: one that has just come back knows the leader, and lacks entries.
 func (w *etcdWork) defragSteps(members ...advise.Member) []step.Step {
+	wait := step.Step{Name: "wait until all members are well", Do: w.awaitAllWell}
 	var steps []step.Step
+	if len(members) > 0 {
+		steps = append(steps, wait)
+	}
 	for _, m := range members {
-		steps = append(steps,
-			step.Step{Name: "defragment " + m.Label, Do: func(ctx context.Context) error { return w.defragOne(ctx, m) }},
-			step.Step{Name: "wait until all members are well", Do: func(ctx context.Context) error { return w.awaitAllWell(ctx) }},
-		)
+		steps = append(steps, step.Step{Name: "defragment " + m.Label, Do: func(ctx context.Context) error { return w.defragOne(ctx, m) }}, wait)
 	}
 	return steps
 }

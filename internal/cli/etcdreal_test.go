@@ -225,7 +225,8 @@ func TestVerbsOnRealMembers(t *testing.T) {
 	r.does(t, "dry run", 0, "after this: 2 voters, quorum 2, may lose 0", func(ctx context.Context) error { return w.remove(ctx, leader, false) })
 	r.does(t, "dry run", 0, "", func(ctx context.Context) error { return w.defrag(ctx, nil, etcd.DefragAll) })
 	w.dryRun = false
-	if got := r.out(); !strings.Contains(got, "2. hand the lead from "+leader+" to ") || strings.Count(got, ". defragment cp") != 3 {
+	if got := r.out(); !strings.Contains(got, "2. hand the lead from "+leader+" to ") || strings.Count(got, ". defragment cp") != 3 ||
+		!strings.Contains(got, "1. wait until all members are well") {
 		t.Errorf("dry runs print\n%s", got)
 	}
 	r.does(t, "remove", 0, leader+" is off the list: 2 voters, quorum 2, may lose 0", func(ctx context.Context) error { return w.remove(ctx, leader, false) })
