@@ -235,6 +235,8 @@ func TestDisarmable(t *testing.T) {
 		{"just room", noSpace, func(e *advise.Etcd) { e.Members[1].Status.DBBytes = 95<<20 - 1 }, noSpace, ""},
 		{"just none", noSpace, func(e *advise.Etcd) { e.Members[1].Status.DBBytes = 95 << 20 }, nil, "cp2 has 95 MiB of a quota of 100 MiB, 32 MiB of it in use"},
 		{"one does not answer", noSpace, func(e *advise.Etcd) { fail(&e.Members[1]) }, nil, "how full cp2 is nobody knows: it does not answer: it is off"},
+		{"a learner does not answer", noSpace, func(e *advise.Etcd) { learn(&e.Members[1]); fail(&e.Members[1]) }, noSpace, ""},
+		{"a learner is full", noSpace, func(e *advise.Etcd) { learn(&e.Members[1]); e.Members[1].Status.DBBytes = 99 << 20 }, nil, "kuorum etcd remove a2"},
 		{"one never started", noSpace, func(e *advise.Etcd) { fail(&e.Members[1]); e.Members[1].Name = "" }, noSpace, ""},
 		{"damaged", corrupt("a2"), func(*advise.Etcd) {}, nil, "cp2 is still on the member list"},
 		{"damaged and removed", corrupt("a9"), func(*advise.Etcd) {}, corrupt("a9"), ""},

@@ -156,10 +156,15 @@ func fullDatabases(e advise.Etcd) []string {
 	for _, m := range e.Members {
 		switch s := m.Status; {
 		case m.Name == "": // has never started: it has no database
+		case s == nil && m.Learner: // it keeps nobody from defragmenting either
 		case s == nil:
 			full = append(full, fmt.Sprintf("how full %s is nobody knows: it %s", m.Label, m.Why))
 		case s.QuotaBytes > 0 && s.DBBytes*100 >= s.QuotaBytes*disarmBelow:
-			full = append(full, fmt.Sprintf("%s has %s of a quota of %s, %s of it in use", m.Label, bytesText(s.DBBytes), bytesText(s.QuotaBytes), bytesText(s.DBUsedBytes)))
+			line := fmt.Sprintf("%s has %s of a quota of %s, %s of it in use", m.Label, bytesText(s.DBBytes), bytesText(s.QuotaBytes), bytesText(s.DBUsedBytes))
+			if m.Learner {
+				line += "; a learner cannot be defragmented: kuorum etcd remove " + m.ID
+			}
+			full = append(full, line)
 		}
 	}
 	return full

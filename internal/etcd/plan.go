@@ -41,7 +41,7 @@ func order(statuses map[string]cluster.EtcdStatus, wanted func(cluster.EtcdStatu
 		return nil, &cluster.Problem{
 			What: "refused to defragment: a member that is at it is as good as stopped, and not all others are well",
 			Why:  strings.Join(reasons, "\n"),
-			Do:   "mend that first; kuorum etcd status",
+			Do:   "mend that first; kuorum etcd status. If it takes a rebuild and the database is full: docs/findings.md, etcd-nospace",
 			Exit: cluster.ExitRefused,
 		}
 	}
