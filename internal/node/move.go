@@ -51,7 +51,11 @@ func (a *Agent) takeOrder(w http.ResponseWriter, r *http.Request) (ready relocat
 		return ready, false, &cluster.Problem{What: "the request is malformed", Err: err, Exit: cluster.ExitUsage}
 	}
 	if !a.joined() {
-		return ready, false, &cluster.Problem{What: a.machine.Node.Name + " still joins the cluster", Do: "kuorum status --wait, then try again", Exit: cluster.ExitRefused}
+		do := "kuorum status --wait, then try again"
+		if a.place.astray { // its join goes on only at the address that it has begun with
+			do = "leave it out here, and give its machine the address " + a.machine.Node.Address + " again; or there: kuorum leave --force, then join with --replace"
+		}
+		return ready, false, &cluster.Problem{What: a.machine.Node.Name + " still joins the cluster", Do: do, Exit: cluster.ExitRefused}
 	}
 	return a.obey(order)
 }

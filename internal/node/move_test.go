@@ -11,6 +11,7 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -247,6 +248,10 @@ func TestOrderOfAJoiningNode(t *testing.T) {
 	code, said := r.call(t, &admin, "POST", relocation.MovePath, relocation.Order{Addresses: map[string]string{"w1": "198.18.0.64"}})
 	if code != 409 || r.agent.spec.Load() != r.spec {
 		t.Error(fmt.Sprint(code), said)
+	}
+	r.agent.place.astray = true // waiting would not help then
+	if _, said = r.call(t, &admin, "POST", relocation.MovePath, relocation.Order{}); !strings.Contains(said, "leave it out") {
+		t.Error(said)
 	}
 }
 
