@@ -116,7 +116,7 @@ func (v *view) corrupt(id string) cluster.Finding {
 		f.Why = fmt.Sprintf("the alarm CORRUPT names member %s, which is in no list any more", id)
 		f.Do = "kuorum etcd alarms --disarm"
 	case !cluster.Without(v.voters(), v.nameOf(id)).Holds():
-		f.Do = "Bring the other voters back first: without the damaged one there is no quorum."
+		f.Do = "Bring the other voters back first: without the damaged one there is no quorum. If one is lost for good: docs/findings.md, etcd-corrupt."
 	}
 	return f
 }

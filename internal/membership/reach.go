@@ -285,15 +285,21 @@ func unreached(what string, wrong []string) error {
 	}
 }
 
-// allTakePart refuses a new voter while another is missing: etcd would not add
-// it (server/etcdserver, ErrUnhealthy), and the quorum would be nearer its end.
-func allTakePart(voters []cluster.Voter, joining cluster.Node) error {
+// missingBeside names the voters that take no part, but for the node's own.
+func missingBeside(voters []cluster.Voter, node cluster.Node) []string {
 	var missing []string
 	for _, v := range voters {
-		if !v.Healthy && v.Name != joining.Name {
+		if !v.Healthy && v.Name != node.Name {
 			missing = append(missing, v.Name)
 		}
 	}
+	return missing
+}
+
+// allTakePart refuses a new voter while another is missing: etcd would not add
+// it (server/etcdserver, ErrUnhealthy), and the quorum would be nearer its end.
+func allTakePart(voters []cluster.Voter, joining cluster.Node) error {
+	missing := missingBeside(voters, joining)
 	if len(missing) == 0 {
 		return nil
 	}
@@ -308,11 +314,22 @@ func allTakePart(voters []cluster.Voter, joining cluster.Node) error {
 	}
 }
 
-// checkVoters asks for some seconds if one is missing.
-func (s *Service) checkVoters(ctx context.Context, spec *cluster.Spec, joining cluster.Node) error {
-	voters, err := agent.Settled(ctx, s.voters(spec), func(v []cluster.Voter) bool { return allTakePart(v, joining) == nil })
+// othersTakePart is allTakePart for a member that is replaced. It does not advise to remove the missing one's
+// node: that takes a write, which an alarm forbids, and the node may need no more than a new member itself.
+func othersTakePart(voters []cluster.Voter, node cluster.Node) error {
+	missing := missingBeside(voters, node)
+	if len(missing) == 0 {
+		return nil
+	}
+	return notReplaced(node, "etcd adds no member while a voter is missing: "+strings.Join(missing, ", "),
+		"bring it back (kuorum status). If it is lost for good, or needs a rebuild too: kuorum etcd remove "+missing[0]+"; then again")
+}
+
+// checkVoters asks for some seconds while judge refuses them.
+func (s *Service) checkVoters(ctx context.Context, spec *cluster.Spec, node cluster.Node, judge func([]cluster.Voter, cluster.Node) error) error {
+	voters, err := agent.Settled(ctx, s.voters(spec), func(v []cluster.Voter) bool { return judge(v, node) == nil })
 	if err != nil {
 		return err
 	}
-	return allTakePart(voters, joining)
+	return judge(voters, node)
 }

@@ -61,7 +61,7 @@ func (s *Service) MayRejoin(ctx context.Context, r RejoinRequest) (cluster.Node,
 			What: fmt.Sprintf("%s is no other node of this cluster with a member of etcd", r.Name), Exit: cluster.ExitUsage,
 		}
 	}
-	if err := s.checkVoters(ctx, disk.Spec, node); err != nil {
+	if err := s.checkVoters(ctx, disk.Spec, node, othersTakePart); err != nil {
 		return cluster.Node{}, err
 	}
 	sums, err := s.guard(ctx, disk.Spec, node, false)

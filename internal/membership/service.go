@@ -116,7 +116,7 @@ func (s *Service) check(ctx context.Context, r Request) (spec *cluster.Spec, rep
 		return nil, false, err
 	}
 	if spec.HasMember(r.node()) {
-		return spec, replaces, s.checkVoters(ctx, spec, r.node())
+		return spec, replaces, s.checkVoters(ctx, spec, r.node(), allTakePart)
 	}
 	return spec, replaces, nil
 }
