@@ -187,15 +187,13 @@ func TestTailerEndsWithItsContext(t *testing.T) {
 }
 
 func TestLeftOut(t *testing.T) {
-	status := lab.Status{Name: "a", Machines: []lab.MachineStatus{
-		{Name: "cp1", Role: cluster.RoleServer, Node: true, Power: lab.PowerOn}, {Name: "w1", Role: cluster.RoleWorker, Node: true, Power: lab.PowerOff},
-	}}
-	problem, ok := errors.AsType[*cluster.Problem](leftOut(status, []string{"a.tar"}))
-	if !ok || problem.What != "not imported on w1" || problem.ExitCode() != cluster.ExitDegraded {
-		t.Errorf("with a machine that is off: %v", problem)
+	on, off := byPower([]lab.MachineStatus{{Name: "cp1", Power: lab.PowerOn}, {Name: "w1", Power: lab.PowerOff}})
+	problem, ok := errors.AsType[*cluster.Problem](leftOut("a", off, []string{"a.tar"}))
+	if len(on) != 1 || !ok || problem.What != "not imported on w1" || problem.ExitCode() != cluster.ExitDegraded {
+		t.Errorf("with a machine that is off: %v; on are %v", problem, on)
 	}
-	status.Machines[1].Power = lab.PowerOn
-	if err := leftOut(status, []string{"a.tar"}); err != nil {
+	_, off = byPower(on)
+	if err := leftOut("a", off, []string{"a.tar"}); err != nil {
 		t.Errorf("with all on: %v", err)
 	}
 }

@@ -54,39 +54,43 @@ func (a *app) importImages(ctx context.Context, files []string) error {
 	if _, err := someMachine(status); err != nil {
 		return err
 	}
+	on, off := byPower(withPods(status))
 	for _, file := range files {
-		if err := a.importImage(ctx, l, status, file, names[file]); err != nil {
+		if err := a.importImage(ctx, l, on, file, names[file]); err != nil {
 			return err
 		}
 	}
-	return leftOut(status, files)
+	return leftOut(l.Name, off, files)
 }
 
-// leftOut is a problem if machines were off: pods that come to them later would not find the images.
-func leftOut(status lab.Status, files []string) error {
-	var off []string
-	for _, m := range withPods(status) {
-		if m.Power != lab.PowerOn {
+// byPower are the machines that are on, and the names of the others.
+func byPower(machines []lab.MachineStatus) (on []lab.MachineStatus, off []string) {
+	for _, m := range machines {
+		if m.Power == lab.PowerOn {
+			on = append(on, m)
+		} else {
 			off = append(off, m.Name)
 		}
 	}
+	return on, off
+}
+
+// leftOut is a problem if machines of that lab were off: pods that come to them later would not find the images.
+func leftOut(name string, off, files []string) error {
 	if len(off) == 0 {
 		return nil
 	}
 	return &cluster.Problem{
 		What: "not imported on " + strings.Join(off, ", "), Why: "what is off is given no image, nor when it starts",
-		Do: "kuorum up " + status.Name + " && kuorum image import " + strings.Join(files, " "), Exit: cluster.ExitDegraded,
+		Do: "kuorum up " + name + " && kuorum image import " + strings.Join(files, " "), Exit: cluster.ExitDegraded,
 	}
 }
 
-func (a *app) importImage(ctx context.Context, l *lab.Lab, status lab.Status, file string, images []string) error {
+func (a *app) importImage(ctx context.Context, l *lab.Lab, machines []lab.MachineStatus, file string, images []string) error {
 	keepRunning()
-	machines := withPods(status)
 	group, inner := errgroup.WithContext(ctx)
 	for _, m := range machines {
-		if m.Power == lab.PowerOn {
-			group.Go(func() error { return l.ImportImage(inner, m, file, images) })
-		}
+		group.Go(func() error { return l.ImportImage(inner, m, file, images) })
 	}
 	if err := group.Wait(); err != nil {
 		return &cluster.Problem{What: "cannot give " + file + " to every machine", Err: err, Do: "kuorum image import " + file}
@@ -96,9 +100,7 @@ func (a *app) importImage(ctx context.Context, l *lab.Lab, status lab.Status, fi
 		full = append(full, lab.FullImageName(image))
 	}
 	for _, m := range machines {
-		if m.Power == lab.PowerOn {
-			a.talk("%s: %s\n", m.Name, strings.Join(full, " "))
-		}
+		a.talk("%s: %s\n", m.Name, strings.Join(full, " "))
 	}
 	_, err := fmt.Fprintln(a.process.Out, file)
 	return err
