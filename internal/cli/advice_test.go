@@ -2,6 +2,7 @@ package cli
 
 import (
 	"context"
+	"errors"
 	"maps"
 	"strings"
 	"testing"
@@ -16,6 +17,7 @@ func TestWithCluster(t *testing.T) {
 		"kuorum etcd compact && kuorum etcd defrag":     "kuorum -c b etcd compact && kuorum -c b etcd defrag",
 		"no pages (kuorum etcd status)\nkuorum status":  "no pages (kuorum -c b etcd status)\nkuorum -c b status",
 		"kuorum lab console cp1 -- kuorum doctor":       "kuorum -c b lab console cp1 -- kuorum doctor",
+		"its name comes last: kuorum logs b":            "its name comes last: kuorum -c b logs b",
 		"kuorum logs b etcd --follow":                   "kuorum -c b logs b etcd --follow",
 		"kuorum list shows it; kuorum down removes it":  "kuorum list shows it; kuorum -c b down removes it",
 		"kuorum down b, or kuorum up b":                 "",
@@ -63,6 +65,7 @@ func TestAdviceReachesTheSameLab(t *testing.T) {
 	interrupt(errInterrupted)
 	ways := map[string]func(*app) error{
 		"error":       func(a *app) error { a.finish(t.Context(), &cluster.Problem{Do: do}); return nil },
+		"first line":  func(a *app) error { a.finish(t.Context(), errors.New(do)); return nil },
 		"interrupted": func(a *app) error { a.finish(ended, &cluster.Problem{Do: do, GoesOn: true}); return nil },
 		"talk":        func(a *app) error { a.talk("to go on: %s\n", do); return nil },
 		"status": func(a *app) error {
