@@ -184,8 +184,4 @@ func TestAllTakePart(t *testing.T) {
 	}
 	voters[0].Healthy = false
 	wants(t, allTakePart(voters, server("cp2")), cluster.ExitRefused, "missing: cp1: ")
-	// Two that need a rebuild must not send their operator from one to the other.
-	if p, ok := errors.AsType[*cluster.Problem](othersTakePart(voters, server("cp2"))); !ok || !strings.Contains(p.Do, "kuorum etcd remove cp1") {
-		t.Errorf("a rebuild beside a missing voter: %+v", p)
-	}
 }

@@ -93,7 +93,7 @@ func replaceable(node cluster.Node, sums Removed, members []cluster.EtcdMember, 
 	}
 	if slices.ContainsFunc(alarms, func(a cluster.EtcdAlarm) bool { return a.Kind == alarmNoSpace }) {
 		return notReplaced(node, "etcd's database is full: the old one could be removed, and no new one added",
-			"kuorum etcd status says how to make room; then again. A member that is down or damaged is in the way of that: kuorum etcd remove "+node.Name+" first")
+			"kuorum etcd status says how to make room; then again. Only if its member is down or damaged, and so in the way of that: kuorum etcd remove "+node.Name+" first")
 	}
 	return mendsDamage(node, sums, members, alarms)
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"net/http"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -187,6 +188,17 @@ func TestOneRebuildAtATime(t *testing.T) {
 	wants(t, errors.Join(<-ended, <-ended), cluster.ExitRefused, "is new itself")
 	if _, urls := w.left(t); len(urls) != 2 {
 		t.Errorf("the members are %q", urls)
+	}
+}
+
+// TestRebuildBesideAMissingVoter: two that need one must not send their operator from one to the other.
+func TestRebuildBesideAMissingVoter(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, 3) // cp1's agent does not answer
+	must(t, Disk{Spec: w.spec, Name: "cp1"}.Write(w.service.Dir))
+	_, err := w.service.MayRejoin(within(t), RejoinRequest{Name: "cp2"})
+	if p, ok := errors.AsType[*cluster.Problem](err); !ok || p.ExitCode() != cluster.ExitRefused || !strings.Contains(p.Do, "kuorum etcd remove cp1") {
+		t.Errorf("got %+v", err)
 	}
 }
 
