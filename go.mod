@@ -2,6 +2,9 @@ module kuorum
 
 go 1.26.0
 
+// Listeners are plain TCP: the options and the moves of a balancer's connections are made for that (ADR 0051).
+godebug multipathtcp=0
+
 require (
 	charm.land/huh/v2 v2.0.3
 	github.com/google/go-cmp v0.7.0

@@ -21,6 +21,7 @@ import (
 	"kuorum/internal/lab"
 	"kuorum/internal/node"
 	"kuorum/internal/podnet"
+	"kuorum/internal/relay"
 	"kuorum/internal/vrrp"
 )
 
@@ -111,6 +112,7 @@ func (a *app) endpointCommand() *cobra.Command {
 
 // endpoint keeps what must outlive the agent: the API's address, and those of Services.
 func (a *app) endpoint(ctx context.Context, file, services string) error {
+	relay.AddProcessor()
 	repeaters := func(router vrrp.Config) vrrp.Repeater { return vrrp.NewRepeater(router, a.logger()) }
 	if services == "" {
 		return endpoint.Run(ctx, file, repeaters, a.logger())
@@ -145,6 +147,7 @@ func (a *app) labProcess() *cobra.Command {
 		Hidden: true,
 		Args:   cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
+			relay.AddProcessor()
 			exe, err := os.Executable()
 			if err != nil {
 				return fmt.Errorf("cannot find our own program: %w", err)

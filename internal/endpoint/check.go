@@ -19,6 +19,7 @@ import (
 	"golang.org/x/net/http2"
 
 	"kuorum/internal/host"
+	"kuorum/internal/relay"
 )
 
 // maxAnswer is more than any readyz answer; what is longer is cut.
@@ -62,7 +63,7 @@ func (s *session) open(ctx context.Context) (verdict, error) {
 	cfg, err := s.cfg.clientTLS()
 	if err != nil {
 		closeAll(raw)
-		if shortage(err) {
+		if relay.Shortage(err) {
 			return unasked, err
 		}
 		return unready, err
@@ -288,7 +289,11 @@ func unacknowledged(conn net.Conn) bool {
 	if !ok {
 		return false
 	}
-	last, err := host.LastExchange(tcp)
+	raw, err := tcp.SyscallConn()
+	if err != nil {
+		return false
+	}
+	last, err := host.LastExchange(raw)
 	return err == nil && last.Unacknowledged
 }
 
@@ -350,7 +355,7 @@ func (p *probe) exchange(ctx context.Context) (verdict, error) {
 // classify judges a failed check. An answer that is merely not trusted is no
 // silence: with a wrong certificate the check says nothing about the server.
 func classify(err error) verdict {
-	if shortage(err) {
+	if relay.Shortage(err) {
 		return unasked
 	}
 	if errors.Is(err, syscall.ECONNREFUSED) {

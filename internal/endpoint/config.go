@@ -282,7 +282,7 @@ func (v VIP) validate() error {
 
 func parseAddress(s string) (netip.AddrPort, error) {
 	addr, err := netip.ParseAddrPort(s)
-	if err != nil || addr.Port() == 0 {
+	if err != nil || addr.Port() == 0 || addr.Addr().Zone() != "" {
 		return netip.AddrPort{}, fmt.Errorf("%q is not IP:PORT", s)
 	}
 	return addr, nil

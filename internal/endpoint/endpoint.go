@@ -34,6 +34,8 @@ type Balancer struct {
 	pool *pool
 	// keeper is nil where no virtual IP can be.
 	keeper *keeper
+	// refuse is closed when no more clients are wanted.
+	refuse chan struct{}
 }
 
 // New makes a balancer that Serve starts. cfg.Listen names the addresses that
@@ -47,7 +49,7 @@ func New(cfg Config, log *slog.Logger) (*Balancer, error) {
 	if _, err := cfg.clientTLS(); err != nil {
 		return nil, err
 	}
-	return &Balancer{cfg: cfg, log: log, pool: newPool(cfg, firstTurn(cfg.Listen), log)}, nil
+	return &Balancer{cfg: cfg, log: log, pool: newPool(cfg, firstTurn(cfg.Listen), log), refuse: make(chan struct{})}, nil
 }
 
 // SetBackends replaces the backends and the name of the local one (empty:
@@ -80,22 +82,12 @@ func (b *Balancer) serve(ctx context.Context, fronts []net.Listener, status net.
 		b.pool.run(ctx)
 		return nil
 	})
-	for _, ln := range fronts {
-		group.Go(func() error { return Forward(ctx, ln, b.lead, b.log) })
-	}
+	group.Go(func() error { return b.forward(ctx, fronts) })
 	if status != nil {
 		group.Go(func() error { return b.serveStatus(ctx, status) })
 	}
 	b.log.InfoContext(ctx, "balancer started", "listen", b.cfg.Listen, "backends", len(b.pool.status()))
 	return group.Wait()
-}
-
-// lead finds a backend for a client that has something to say.
-func (b *Balancer) lead(ctx context.Context, client net.Conn) (net.Conn, error) {
-	if err := awaitWord(ctx, client, muteFor); err != nil {
-		return nil, err
-	}
-	return b.pool.connect(ctx)
 }
 
 // Run serves what the configuration file at path says and follows changes of
@@ -135,7 +127,7 @@ func Run(ctx context.Context, path string, repeaters vrrp.Repeaters, log *slog.L
 	group.Go(func() error { return b.serve(serving, fronts, status) })
 	group.Go(func() error {
 		defer end()
-		return b.partAt(ctx, serving, fronts)
+		return b.partAt(ctx, serving)
 	})
 	if b.keeper != nil {
 		group.Go(func() error {
@@ -151,9 +143,8 @@ func Run(ctx context.Context, path string, repeaters vrrp.Repeaters, log *slog.L
 	return group.Wait()
 }
 
-// partAt parts when ctx ends, unless serving has ended before. Nobody can connect to
-// fronts after that.
-func (b *Balancer) partAt(ctx, serving context.Context, fronts []net.Listener) error {
+// partAt parts when ctx ends, unless serving has ended before. Nobody can connect after that.
+func (b *Balancer) partAt(ctx, serving context.Context) error {
 	select {
 	case <-serving.Done():
 		return nil
@@ -162,11 +153,7 @@ func (b *Balancer) partAt(ctx, serving context.Context, fronts []net.Listener) e
 	if b.keeper != nil {
 		b.keeper.part()
 	}
-	b.pool.partAll(serving, func() {
-		for _, ln := range fronts {
-			_ = ln.Close() // Forward goes on with the clients that it has
-		}
-	})
+	b.pool.partAll(serving, func() { close(b.refuse) })
 	return nil
 }
 
@@ -179,9 +166,8 @@ func (b *Balancer) listen(ctx context.Context) (fronts []net.Listener, status ne
 			}
 		}
 	}()
-	config := net.ListenConfig{KeepAliveConfig: keepAlive(patience)}
 	for _, address := range b.cfg.Listen {
-		here := config
+		var here net.ListenConfig
 		if b.cfg.VIP.is(address) {
 			here.Control = host.Anywhere // it is listened on also while another machine has it
 		}
@@ -190,12 +176,12 @@ func (b *Balancer) listen(ctx context.Context) (fronts []net.Listener, status ne
 			return fronts, nil, err
 		}
 		if b.keeper != nil && b.cfg.VIP.is(address) {
-			ln = b.keeper.watch(ln)
+			b.keeper.watch(ln)
 		}
 		fronts = append(fronts, ln)
 	}
 	if b.cfg.Status != "" {
-		status, err = listen(ctx, config, b.cfg.Status)
+		status, err = listen(ctx, net.ListenConfig{}, b.cfg.Status)
 	}
 	return fronts, status, err
 }

@@ -358,12 +358,17 @@ func TestStatus(t *testing.T) {
 func TestThousandsOfConnectsLeakNothing(t *testing.T) {
 	b, _ := three(t, nil)
 	b.connect().name()
-	before := descriptors(t)
-	for range 2000 {
+	descriptors := func() int {
+		list, _ := os.ReadDir("/proc/self/fd")
+		return len(list)
+	}
+	before := descriptors()
+	for i := range 2000 {
 		conn, err := net.Dial("tcp", b.front)
 		if err != nil {
 			t.Fatal(err)
 		}
+		_, _ = conn.Write(make([]byte, i%2)) // every other one gets a backend
 		_ = conn.Close()
 	}
 	eventually(t, "connections are off the books", func() bool {
@@ -373,7 +378,7 @@ func TestThousandsOfConnectsLeakNothing(t *testing.T) {
 		}
 		return n <= 1
 	})
-	eventually(t, "descriptors are closed", func() bool { return descriptors(t) <= before+20 })
+	eventually(t, "descriptors are closed", func() bool { return before > 0 && descriptors() <= before+20 })
 }
 
 func TestRun(t *testing.T) {
@@ -478,7 +483,11 @@ func TestMuteClientsCostNoBackend(t *testing.T) {
 	b.await(Healthy, s)
 	before := s.accepted.Load()
 	for range 200 {
-		_ = dialTCP(t, b.front)
+		conn, err := net.Dial("tcp", b.front)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer closeAll(conn)
 	}
 	if got := b.connect().name(); got != "s1" {
 		t.Errorf("connected to %q", got)
@@ -496,7 +505,7 @@ func TestLullHoldsRequests(t *testing.T) {
 	b := startBalancer(t, a, testConfig(a, s))
 	b.await(Healthy, s)
 	short, long := b.connect(), b.connect()
-	long.send("/name?" + strings.Repeat("x", 4*messageSize))
+	long.send("/name?" + strings.Repeat("x", 64<<10))
 	long.receive()
 	for who, ask := range map[string]func() string{"short": short.name, "long": long.name, "new": func() string { return b.connect().name() }} {
 		begun := time.Now()

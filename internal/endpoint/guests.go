@@ -5,48 +5,33 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net"
 	"net/http"
 	"net/netip"
 	"slices"
 	"sync"
-	"syscall"
 	"time"
 
 	"kuorum/internal/handover"
 	"kuorum/internal/host"
+	"kuorum/internal/relay"
 	"kuorum/internal/tickle"
 	"kuorum/internal/vrrp"
 )
 
-// guests is a listener whose clients are known for as long as they are connected.
-type guests struct {
-	net.Listener
-	known *tickle.Clients
+// receive has a client of the virtual IP known for as long as it is connected. k may be nil.
+func (k *keeper) receive(client *relay.Conn, from, at netip.AddrPort) (leave func()) {
+	if k == nil || at != k.front {
+		return nil
+	}
+	return k.clients.Add(from, reset{client})
 }
 
-// Accept returns a *link, which Splice looks through.
-func (g guests) Accept() (net.Conn, error) {
-	conn, err := g.Listener.Accept()
-	if err != nil {
-		return nil, err
-	}
-	client, err := netip.ParseAddrPort(conn.RemoteAddr().String())
-	if err != nil {
-		return conn, nil //nolint:nilerr // not TCP: nobody else could know this client
-	}
-	return &link{Conn: conn, release: g.known.Add(client, reset{conn})}, nil
-}
-
-// reset closes a connection without a word, and without what was not sent yet:
-// its packets would reach nobody.
-type reset struct{ net.Conn }
+// reset closes a connection without a word: its packets would reach nobody.
+type reset struct{ *relay.Conn }
 
 func (r reset) Close() error {
-	if tcp, ok := r.Conn.(*net.TCPConn); ok {
-		_ = tcp.SetLinger(0) // closed already, or it takes a while longer
-	}
-	return r.Conn.Close()
+	r.Reset()
+	return nil
 }
 
 // react does for the clients what their kernels cannot know. When the address has
@@ -237,11 +222,7 @@ func closeQuiet(conn io.Closer) {
 	if !ok {
 		return
 	}
-	tcp, ok := r.Conn.(syscall.Conn)
-	if !ok {
-		return
-	}
-	if last, err := host.LastExchange(tcp); err == nil && isQuiet(last) {
+	if last, err := host.LastExchange(r); err == nil && isQuiet(last) {
 		_ = r.Conn.Close() // in order: the client reads its end
 	}
 }

@@ -212,7 +212,7 @@ func noGoroutineLeft(t *testing.T) {
 	buf := make([]byte, 8<<20)
 	eventually(t, "all goroutines end", func() bool {
 		stacks := string(buf[:runtime.Stack(buf, true)])
-		for _, file := range []string{"forward", "pool", "check", "status", "endpoint", "members", "listen"} {
+		for _, file := range []string{"link", "pick", "pool", "check", "status", "endpoint", "members", "listen"} {
 			if strings.Contains(stacks, "/endpoint/"+file+".go:") {
 				return false
 			}

@@ -4,7 +4,6 @@ import (
 	"context"
 	"slices"
 	"sync"
-	"syscall"
 	"time"
 
 	"kuorum/internal/host"
@@ -200,7 +199,7 @@ func (m *member) hangs(now time.Time) bool {
 		return false
 	}
 	if m.asker != nil {
-		silence, known := m.asker.talk.silence(m.asker.Conn)
+		silence, known := m.asker.silence()
 		if _, there := m.links[m.asker]; !there || !known || now.Add(-silence.Server).After(m.asks) {
 			m.asker = nil
 		}
@@ -210,7 +209,7 @@ func (m *member) hangs(now time.Time) bool {
 		if looked++; m.asker != nil || looked > earshot {
 			break
 		}
-		silence, known := l.talk.silence(l.Conn)
+		silence, known := l.silence()
 		if at := now.Add(-silence.Client); known && silence.Client < silence.Server && at.After(m.did) {
 			m.asker, m.asks = l, at
 		}
@@ -281,7 +280,7 @@ func (p *pool) spoke(m *member) time.Time {
 func (m *member) spoke() (last time.Time) {
 	now := time.Now()
 	for l := range m.links {
-		if silence, known := l.talk.silence(l.Conn); known && now.Add(-silence.Server).After(last) {
+		if silence, known := l.silence(); known && now.Add(-silence.Server).After(last) {
 			last = now.Add(-silence.Server)
 		}
 	}
@@ -309,11 +308,7 @@ func (m *member) owes(now time.Time) bool {
 		if looked++; looked > earshot {
 			return false
 		}
-		conn, ok := l.Conn.(syscall.Conn)
-		if !ok {
-			continue
-		}
-		if last, err := host.LastExchange(conn); err == nil && unanswered(last, now.Sub(m.alive)) {
+		if last, err := host.LastExchange(l); err == nil && unanswered(last, now.Sub(m.alive)) {
 			return true
 		}
 	}

@@ -174,7 +174,7 @@ func TestHangingServerGetsNoClients(t *testing.T) {
 }
 
 func twoThatWork(ctx context.Context) *pool {
-	p := fakePool(2, accept)
+	p := fakePool(2)
 	for _, m := range p.members {
 		p.record(ctx, m, judged(ready))
 	}
@@ -189,7 +189,7 @@ func (h hang) play(t *testing.T, p *pool, length time.Duration) (cut time.Durati
 		p.waiting = func() time.Duration { return time.Since(start) }
 	}
 	m, standing := p.acquire(p.members[1:])
-	l, err := p.attempt(ctx, standing, m)
+	l, err := p.settle(standing, m, &deadWire{}, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -200,13 +200,13 @@ func (h hang) play(t *testing.T, p *pool, length time.Duration) (cut time.Durati
 	if h.leaving {
 		m.leaving = time.Now().Add(leavingFor)
 	}
-	l.talk.backend().says()
+	l.Answered(0)
 	wait(ctx, time.Millisecond)
 	begun := time.Now()
-	l.talk.client().says()
+	l.Asked()
 	if h.answers {
 		wait(ctx, time.Millisecond)
-		l.talk.backend().says()
+		l.Answered(0)
 	}
 	for time.Since(begun) < length {
 		wait(ctx, listenInterval)

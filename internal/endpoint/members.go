@@ -321,11 +321,11 @@ func (p *pool) paused(with func(*member) bool, begun time.Time, gone time.Durati
 // others from before.
 func (m *member) paused(begun time.Time, gone time.Duration) (paused []*link, left parting.Left) {
 	for l := range m.links {
-		if l.talk.began.After(begun) {
+		if l.began.After(begun) {
 			continue
 		}
-		silence, known := l.talk.silence(l.Conn)
-		if known && silence.Suffices(gone) {
+		silence, known := l.silence()
+		if known && !l.unread.Load() && silence.Suffices(gone) {
 			paused = append(paused, l)
 			continue
 		}

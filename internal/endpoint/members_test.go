@@ -116,7 +116,7 @@ func TestDrainTimeIsExact(t *testing.T) {
 	for _, after := range []time.Duration{0, time.Nanosecond, 1234 * time.Millisecond, 90 * time.Second} {
 		t.Run(after.String(), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				p := fakePool(2, accept)
+				p := fakePool(2)
 				p.cfg.Fall = 1 << 30 // These checks reach nobody, which is to decide nothing.
 				ctx, cancel := context.WithCancel(t.Context())
 				var running sync.WaitGroup
@@ -125,7 +125,7 @@ func TestDrainTimeIsExact(t *testing.T) {
 				defer cancel()
 				var closed [2]time.Time
 				for range 2 { // turns make them go one to each
-					if _, err := p.connect(ctx); err != nil {
+					if _, err := p.connect(ctx, accept); err != nil {
 						t.Fatal(err)
 					}
 				}
@@ -214,17 +214,17 @@ func TestLocalBackendChanges(t *testing.T) {
 
 // A backend that is removed while a client connects to it is not used.
 func TestConnectionMadeWhileBackendIsRemovedIsNotUsed(t *testing.T) {
-	var p *pool
 	var dialled []string
-	p = fakePool(2, func(ctx context.Context, address string) (net.Conn, error) {
+	p := fakePool(2)
+	dial := func(ctx context.Context, address string) (wire, error) {
 		dialled = append(dialled, address)
 		if len(dialled) == 1 {
 			p.replace([]Backend{{"s2", "s2"}}, "")
 		}
 		return accept(ctx, address)
-	})
+	}
 	gone := p.members[0]
-	conn, err := p.connect(t.Context())
+	conn, err := p.connect(t.Context(), dial)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -17,17 +17,16 @@ func strained() result { return result{verdict: slow, begun: time.Now(), straine
 // withClient is a pool of healthy backends, the first of which has a client.
 func withClient(t *testing.T, backends int) (*pool, *link) {
 	t.Helper()
-	p := fakePool(backends, accept)
+	p := fakePool(backends)
 	for _, m := range p.members {
 		p.record(t.Context(), m, judged(ready))
 	}
-	conn, err := p.connect(t.Context())
+	l, err := p.connect(t.Context(), accept)
 	if err != nil || p.connections()[0] != 1 {
 		t.Fatalf("connections are %v, error %v", p.connections(), err)
 	}
-	t.Cleanup(func() { closeAll(conn) })
+	t.Cleanup(func() { closeAll(l) })
 	wait(t.Context(), time.Minute)
-	l, _ := conn.(*link)
 	return p, l
 }
 
@@ -92,7 +91,7 @@ func TestOverloadedServerDrains(t *testing.T) {
 		defer p.mu.Unlock()
 		m := p.members[1]
 		for l := range m.links {
-			l.talk.backend().says()
+			l.Answered(0)
 		}
 		return m.state == Draining && len(m.links) == 1 && !m.strained.IsZero() && m.candidate(time.Now(), time.Duration(p.cfg.Timeout)).Slow
 	})
@@ -116,7 +115,7 @@ func TestWhoIsDownAndKeepsClients(t *testing.T) {
 				p.record(t.Context(), p.members[1], judged(ready))
 			}
 			if c.speaks {
-				client.talk.backend().says()
+				client.Answered(0)
 			}
 			p.members[0].away.Store(c.away)
 			p.record(t.Context(), p.members[0], missed)
@@ -247,7 +246,7 @@ func TestTroubleOfAllIsNoDarkness(t *testing.T) {
 func TestStartIsNoOverload(t *testing.T) {
 	for name, before := range map[string][]verdict{"with its balancer": nil, "again": {ready, refused}} {
 		synctest.Test(t, func(t *testing.T) {
-			p := fakePool(1, accept)
+			p := fakePool(1)
 			for _, v := range before {
 				p.record(t.Context(), p.members[0], judged(v))
 			}

@@ -2,7 +2,6 @@ package endpoint
 
 import (
 	"context"
-	"net"
 	"net/netip"
 	"strings"
 	"sync"
@@ -20,10 +19,10 @@ func keepsAsking(ctx context.Context, l *link, length time.Duration) {
 	// every shares no factor with partAgain, which would look at the same moment of it each time.
 	const every = 7 * time.Millisecond
 	for end := time.Now().Add(length); ctx.Err() == nil && time.Now().Before(end); wait(ctx, every-2*time.Millisecond) {
-		l.talk.words.Add(1)
-		l.talk.client().says()
+		l.words.Add(1)
+		l.Asked()
 		wait(ctx, 2*time.Millisecond)
-		l.talk.backend().says()
+		l.Answered(0)
 	}
 }
 
@@ -37,49 +36,48 @@ func TestPartsInPauses(t *testing.T) {
 		left        int
 	}{
 		"silent for long":     {func(context.Context, *link) {}, 0, partAgain, 0},
-		"never answered":      {func(_ context.Context, l *link) { l.talk.answered.Store(0) }, usual, usual + partAgain, 1},
-		"answered last":       {func(_ context.Context, l *link) { l.talk.client().says(); l.talk.backend().says() }, 500 * time.Millisecond, time.Second, 0},
-		"waits for an answer": {func(_ context.Context, l *link) { l.talk.client().says() }, usual, usual + partAgain, 1},
+		"never answered":      {func(_ context.Context, l *link) { l.answered.Store(0) }, usual, usual + partAgain, 1},
+		"answered last":       {func(_ context.Context, l *link) { l.Asked(); l.Answered(0) }, 500 * time.Millisecond, time.Second, 0},
+		"waits for an answer": {func(_ context.Context, l *link) { l.Asked() }, usual, usual + partAgain, 1},
 		"gets its answer after a second": {func(ctx context.Context, l *link) {
-			l.talk.client().says()
+			l.Asked()
 			wait(ctx, time.Second)
-			l.talk.backend().says()
+			l.Answered(0)
 		}, time.Second, 2 * time.Second, 0},
 		"asks often, until it is told to go": {func(ctx context.Context, l *link) { keepsAsking(ctx, l, 8*time.Second) }, 8 * time.Second, 8200 * time.Millisecond, 0},
 		"asks often, and is not heard for a moment": {func(ctx context.Context, l *link) {
 			keepsAsking(ctx, l, 4*time.Second)
-			l.talk.client().says()
+			l.Asked()
 			wait(ctx, 500*time.Millisecond)
 			keepsAsking(ctx, l, time.Second)
 		}, 5500 * time.Millisecond, 5700 * time.Millisecond, 0},
 		"has always asked often, and may ask no more for a moment": {func(ctx context.Context, l *link) {
-			l.talk.words.Store(6000)
+			l.words.Store(6000)
 			keepsAsking(ctx, l, 4*time.Second)
 			wait(ctx, 500*time.Millisecond)
 			keepsAsking(ctx, l, time.Second)
 		}, 6400 * time.Millisecond, 6600 * time.Millisecond, 0},
 		"asks, and is never answered again": {func(ctx context.Context, l *link) {
-			for l.talk.client().says(); wait(ctx, 7*time.Millisecond); {
-				l.talk.client().says()
+			for l.Asked(); wait(ctx, 7*time.Millisecond); {
+				l.Asked()
 			}
 		}, patient, patient + partAgain, 1},
-		"says much": {func(ctx context.Context, l *link) {
-			l.talk.long.Store(true)
-			defer l.talk.long.Store(false)
+		"has yet to read its answer": {func(ctx context.Context, l *link) {
+			l.Answered(1)
+			defer l.unread.Store(false)
 			wait(ctx, time.Hour)
 		}, usual, usual + partAgain, 1},
 	}
 	for name, tt := range tests {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				p := fakePool(1, accept)
-				conn, err := p.connect(t.Context())
+				p := fakePool(1)
+				l, err := p.connect(t.Context(), accept)
 				if err != nil {
 					t.Fatal(err)
 				}
 				wait(t.Context(), time.Minute)
-				l := conn.(*link)
-				l.talk.answered.Store(1) // a minute ago
+				l.answered.Store(1) // a minute ago
 				ctx, cancel := context.WithCancel(t.Context())
 				var talking sync.WaitGroup
 				talking.Go(func() { tt.talk(ctx, l) })
@@ -94,7 +92,7 @@ func TestPartsInPauses(t *testing.T) {
 				}
 				cancel()
 				talking.Wait()
-				closeAll(conn)
+				closeAll(l)
 			})
 		})
 	}
@@ -104,8 +102,8 @@ func TestPartsInPauses(t *testing.T) {
 // connection in the end, between an answer and the next question.
 func TestPartsFromWhoIsNeverToldToGo(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p := fakePool(1, accept)
-		conn, err := p.connect(t.Context())
+		p := fakePool(1)
+		conn, err := p.connect(t.Context(), accept)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -113,7 +111,7 @@ func TestPartsFromWhoIsNeverToldToGo(t *testing.T) {
 		var talking sync.WaitGroup
 		defer talking.Wait()
 		defer cancel()
-		talking.Go(func() { keepsAsking(ctx, conn.(*link), time.Hour) })
+		talking.Go(func() { keepsAsking(ctx, conn, time.Hour) })
 		wait(ctx, time.Second)
 		begun := time.Now()
 		p.partAll(ctx, func() {})
@@ -127,14 +125,13 @@ func TestPartsFromWhoIsNeverToldToGo(t *testing.T) {
 // answer that it waits for when nobody else can connect any more.
 func TestPartsFromThoseWhoComeBack(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b, front := &Balancer{pool: fakePool(1, accept)}, newScript()
+		b := &Balancer{pool: fakePool(1), refuse: make(chan struct{})}
 		connect := func() *link {
-			conn, err := b.pool.connect(t.Context())
+			l, err := b.pool.connect(t.Context(), accept)
 			if err != nil {
 				t.Fatal(err)
 			}
-			l := conn.(*link)
-			l.talk.client().says()
+			l.Asked()
 			return l
 		}
 		old := connect()
@@ -143,7 +140,7 @@ func TestPartsFromThoseWhoComeBack(t *testing.T) {
 		parted := make(chan struct{})
 		go func() {
 			defer close(parted)
-			if err := b.partAt(stopping, t.Context(), []net.Listener{front}); err != nil {
+			if err := b.partAt(stopping, t.Context()); err != nil {
 				t.Error(err)
 			}
 		}()
@@ -154,12 +151,12 @@ func TestPartsFromThoseWhoComeBack(t *testing.T) {
 		var gone time.Time
 		watchClose(b.pool, b.pool.members[0], &gone)
 		select {
-		case <-front.closed:
+		case <-b.refuse:
 		case <-parted:
 			t.Fatal("nobody is left, it thinks")
 		}
 		wait(t.Context(), (parting.Longest-parting.Patient)/2)
-		back.talk.backend().says()
+		back.Answered(0)
 		answered := time.Now()
 		<-parted
 		if gone.Before(answered) || gone.Sub(answered) > 2*partAgain {
@@ -172,11 +169,11 @@ func TestPartsFromThoseWhoComeBack(t *testing.T) {
 // do new ones, until it has stopped and is back, or has not for a while.
 func TestPartsFromOne(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p := fakePool(2, accept)
+		p := fakePool(2)
 		say := func(i int, v verdict) { p.record(t.Context(), p.members[i], judged(v)) }
 		connect := func(n int) {
 			for range n {
-				if _, err := p.connect(t.Context()); err != nil {
+				if _, err := p.connect(t.Context(), accept); err != nil {
 					t.Fatal(err)
 				}
 			}
@@ -198,7 +195,7 @@ func TestPartsFromOne(t *testing.T) {
 		connect(4)
 		for _, m := range p.members {
 			for l := range m.links {
-				l.talk.backend().says()
+				l.Answered(0)
 			}
 		}
 		wait(t.Context(), time.Minute)
@@ -222,7 +219,7 @@ func TestPartsFromOne(t *testing.T) {
 		connect(2)
 		have("it is back", 2, 4)
 		for l := range p.members[0].links {
-			l.talk.backend().says()
+			l.Answered(0)
 		}
 		wait(t.Context(), time.Minute)
 		if err := p.partFrom(t.Context(), "s1"); err != nil {

@@ -5,10 +5,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"slices"
 	"sync"
 	"time"
+
+	"kuorum/internal/relay"
 )
 
 // State of a backend, as its checks see it.
@@ -100,77 +101,96 @@ func (c Candidate) distance(local string) int {
 	return 1
 }
 
-// connect finds a backend for one client. It tries every backend at most once,
-// best first, and gives up after dialBudget. The next is tried also when one has
+// find looks for a backend for one client, and does not block. It tries every backend at most once,
+// best first, within dialBudget. The next is tried also when one has
 // not accepted within slowDial; the first that does is taken (as RFC 8305 has it
-// for the addresses of one host).
-func (p *pool) connect(ctx context.Context) (net.Conn, error) {
-	ctx, cancel := context.WithTimeout(ctx, dialBudget)
-	defer cancel()
-	s := search{pool: p, end: cancel}
-	s.run(ctx)
-	s.others.Wait()
-	if s.found != nil {
-		return s.found, nil
-	}
-	return nil, fmt.Errorf("cannot reach any API server: %w", errors.Join(append(s.errs, context.Cause(ctx))...))
+// for the addresses of one host). done is called once; with a link, by who has called the dialer's own.
+func (p *pool) find(dial dialer, done func(*link, error)) {
+	s := &search{pool: p, dial: dial, done: done, over: make(chan struct{})}
+	s.try()
 }
 
 // search is for a backend that accepts one client.
 type search struct {
-	pool   *pool
-	end    context.CancelFunc // of all attempts
-	others sync.WaitGroup     // runs beside the first one
+	pool *pool
+	dial dialer
+	done func(*link, error)
+	once sync.Once
+	over chan struct{} // closed when there is a result
 
 	mu    sync.Mutex
 	tried []*member
-	found *link
-	errs  []error
+	errs  []error // one for each of them that has failed
 }
 
-// run tries one backend after another. While one is slow to accept, another run goes on
-// with the rest.
-func (s *search) run(ctx context.Context) {
-	for ctx.Err() == nil {
-		m, standing := s.next()
-		if m == nil {
-			return
-		}
-		s.others.Add(1)
-		another := time.AfterFunc(s.pool.slow, func() {
-			defer s.others.Done()
-			m.ask()
-			s.run(ctx)
-		})
-		l, err := s.pool.attempt(ctx, standing, m)
-		if another.Stop() {
-			s.others.Done()
-		}
-		s.note(m, l, err)
+// try begins an attempt with the next backend. Nearly all end at once: only a slow one costs a goroutine.
+func (s *search) try() {
+	m, standing, err := s.next()
+	if err != nil {
+		s.finish(nil, err)
 	}
+	if m == nil {
+		return
+	}
+	abort := make(chan func(error), 1)
+	slow := time.AfterFunc(s.pool.slow, func() {
+		m.ask()
+		s.try()
+		(<-abort)(s.bear(standing))
+	})
+	abort <- s.dial(m.Address, func(w wire, err error) {
+		slow.Stop()
+		if l, err := s.pool.settle(standing, m, w, err); err != nil {
+			s.fail(m, err)
+			s.try()
+		} else if !s.finish(l, nil) {
+			closeAll(l)
+		}
+	})
 }
 
-func (s *search) next() (m *member, standing context.Context) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	m, standing = s.pool.acquire(s.tried)
-	s.tried = append(s.tried, m)
-	return m, standing
+// bear blocks for as long as a slow attempt is of use, and says why it is no more.
+func (s *search) bear(standing context.Context) error {
+	select {
+	case <-time.After(s.pool.dialLimit() - s.pool.slow):
+		return context.DeadlineExceeded
+	case <-s.over:
+	case <-standing.Done():
+	}
+	return context.Canceled
 }
 
-// note takes the first connection, and closes those that come too late.
-func (s *search) note(m *member, l *link, err error) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	switch {
-	case err != nil:
-		s.errs = append(s.errs, fmt.Errorf("%s: %w", m.Name, err))
-	case s.found != nil:
-		closeAll(l)
+// next is nil when nobody is left to try. It fails when no attempt is under way either.
+func (s *search) next() (m *member, standing context.Context, err error) {
+	select {
+	case <-s.over:
+		return nil, nil, nil
 	default:
-		s.found = l
-		s.end()
 	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if m, standing = s.pool.acquire(s.tried); m != nil {
+		s.tried = append(s.tried, m)
+	} else if len(s.errs) == len(s.tried) {
+		err = fmt.Errorf("cannot reach any API server: %w", errors.Join(s.errs...))
+	}
+	return m, standing, err
+}
+
+func (s *search) fail(m *member, err error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.errs = append(s.errs, fmt.Errorf("%s: %w", m.Name, err))
+}
+
+// finish tells whether this is the result: another may have been quicker.
+func (s *search) finish(l *link, err error) (first bool) {
+	s.once.Do(func() {
+		first = true
+		close(s.over)
+		s.done(l, err)
+	})
+	return first
 }
 
 // acquire reserves a place at the best backend not tried yet, so that clients
@@ -205,35 +225,28 @@ func (m *member) candidate(now time.Time, timeout time.Duration) Candidate {
 	}
 }
 
-// attempt turns a reserved place into a connection or gives it back.
-func (p *pool) attempt(ctx, standing context.Context, m *member) (*link, error) {
-	conn, err := p.dialMember(ctx, standing, m)
+// settle turns a reserved place into a link, or gives it back, by how an attempt has ended.
+func (p *pool) settle(standing context.Context, m *member, w wire, err error) (*link, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	switch {
 	case standing.Err() != nil:
 		m.load--
-		closeAll(conn)
+		if err == nil {
+			closeAll(w)
+		}
 		return nil, errors.New("went down or was removed while connecting")
 	case err != nil:
 		m.load--
-		if ctx.Err() == nil && !shortage(err) { // else another was quicker, or time is up for all
+		if !errors.Is(err, context.Canceled) && !relay.Shortage(err) { // else another was quicker, or it is this machine's fault
 			m.doubt()
 		}
 		return nil, err
 	}
-	l := &link{Conn: conn, talk: talk{began: time.Now(), gate: &p.gate}}
+	l := &link{wire: w, talk: talk{began: time.Now(), gate: &p.gate}}
 	l.release = func() { p.release(m, l) }
 	m.links[l] = struct{}{}
 	return l, nil
-}
-
-// dialMember gives up when m falls.
-func (p *pool) dialMember(ctx, standing context.Context, m *member) (net.Conn, error) {
-	ctx, cancel := context.WithTimeout(ctx, p.dialLimit())
-	defer cancel()
-	defer context.AfterFunc(standing, cancel)()
-	return p.dial(ctx, "tcp", m.Address)
 }
 
 // dialLimit is the time for one attempt: even if all backends but the last

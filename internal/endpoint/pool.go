@@ -3,7 +3,6 @@ package endpoint
 import (
 	"context"
 	"log/slog"
-	"net"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -28,18 +27,13 @@ const (
 	haste    = time.Second // when there is reason to think that it did
 )
 
-func keepAlive(idle time.Duration) net.KeepAliveConfig {
-	return net.KeepAliveConfig{Enable: true, Idle: idle, Interval: idle / 3, Count: 3}
-}
-
 // pool knows all backends, their health and their connections.
 type pool struct {
 	// changed is sent to when there are fresh members.
 	changed chan struct{}
 
-	cfg  Config // with defaults; members and local hold what may change
-	log  *slog.Logger
-	dial func(ctx context.Context, network, address string) (net.Conn, error)
+	cfg Config // with defaults; members and local hold what may change
+	log *slog.Logger
 
 	pace pace          // of all backends, when they are pinged
 	lag  pace          // by how much one was later to do some work than another
@@ -109,20 +103,6 @@ type member struct {
 	judged   moment // the end of the last check
 }
 
-// link is a connection to a backend, or of a client to the virtual IP; closing it
-// takes it off the books.
-type link struct {
-	net.Conn
-	once    sync.Once
-	release func()
-	talk    talk // with a backend
-}
-
-func (l *link) Close() error {
-	l.once.Do(l.release)
-	return l.Conn.Close()
-}
-
 // result of one check.
 type result struct {
 	verdict verdict
@@ -139,7 +119,6 @@ type result struct {
 func newPool(cfg Config, turn uint, log *slog.Logger) *pool {
 	p := &pool{
 		changed: make(chan struct{}, 1), cfg: cfg, log: log, local: cfg.Local, turn: turn, slow: slowDial,
-		dial:    (&net.Dialer{KeepAliveConfig: keepAlive(patience)}).DialContext,
 		waiting: host.Waiting,
 		version: uint64(time.Now().UnixNano()), turned: make(chan struct{}), //nolint:gosec // after 1970
 	}
@@ -346,12 +325,7 @@ func (p *pool) report(ctx context.Context, e event) {
 // them; connections to a server that merely stopped listening stay.
 func (m *member) poke() {
 	for l := range m.links {
-		if tcp, ok := l.Conn.(interface {
-			SetKeepAliveConfig(net.KeepAliveConfig) error
-		}); ok {
-			// A connection that just ended fails here; its copy notices.
-			_ = tcp.SetKeepAliveConfig(keepAlive(haste))
-		}
+		_ = l.KeepAlive(haste) // it has just ended
 	}
 }
 

@@ -16,8 +16,8 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-// fakePool has n backends named by their addresses; dial plays the network.
-func fakePool(n int, dial func(ctx context.Context, address string) (net.Conn, error)) *pool {
+// fakePool has n backends named by their addresses.
+func fakePool(n int) *pool {
 	var cfg Config
 	for i := range n {
 		name := fmt.Sprint("s", i+1)
@@ -25,14 +25,35 @@ func fakePool(n int, dial func(ctx context.Context, address string) (net.Conn, e
 	}
 	p := newPool(cfg.withDefaults(), uint(n)-1, slog.New(slog.DiscardHandler))
 	p.waiting = nobody
-	p.dial = func(ctx context.Context, _, address string) (net.Conn, error) { return dial(ctx, address) }
 	return p
 }
 
-func accept(context.Context, string) (net.Conn, error) {
-	conn, _ := net.Pipe()
-	return conn, nil
+// network plays that to the backends.
+type network func(ctx context.Context, address string) (wire, error)
+
+// connect is find for who can wait. ctx is the life of the relay.
+func (p *pool) connect(ctx context.Context, by network) (l *link, err error) {
+	found := make(chan struct{})
+	p.find(func(address string, done func(wire, error)) func(error) {
+		attempt, abort := context.WithCancelCause(ctx)
+		go func() { done(by(attempt, address)) }()
+		return abort
+	}, func(got *link, failure error) {
+		l, err = got, failure
+		close(found)
+	})
+	<-found
+	return l, err
 }
+
+// deadWire leads nowhere.
+type deadWire struct{ idle time.Duration }
+
+func (*deadWire) Close() error                         { return nil }
+func (*deadWire) Control(func(uintptr)) error          { return net.ErrClosed }
+func (w *deadWire) KeepAlive(idle time.Duration) error { w.idle = idle; return nil }
+
+func accept(context.Context, string) (wire, error) { return &deadWire{}, nil }
 
 func (p *pool) connections() []int {
 	var list []int
@@ -48,15 +69,16 @@ func TestConnectTriesEachBackendWithinBudget(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				var mu sync.Mutex
 				var tried []string
-				p := fakePool(n, func(ctx context.Context, address string) (net.Conn, error) {
+				p := fakePool(n)
+				dial := func(ctx context.Context, address string) (wire, error) {
 					mu.Lock()
 					tried = append(tried, address)
 					mu.Unlock()
 					<-ctx.Done() // A machine without power.
-					return nil, ctx.Err()
-				})
+					return nil, context.Cause(ctx)
+				}
 				start := time.Now()
-				_, err := p.connect(t.Context())
+				_, err := p.connect(t.Context(), dial)
 				if !errors.Is(err, context.DeadlineExceeded) {
 					t.Errorf("error is %v", err)
 				}
@@ -80,14 +102,15 @@ func TestConnectTriesEachBackendWithinBudget(t *testing.T) {
 func TestClientsArrivingTogetherSpread(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		gate := make(chan struct{})
-		p := fakePool(3, func(ctx context.Context, address string) (net.Conn, error) {
+		p := fakePool(3)
+		dial := func(ctx context.Context, address string) (wire, error) {
 			<-gate
 			return accept(ctx, address)
-		})
+		}
 		var clients sync.WaitGroup
 		for range 30 {
 			clients.Go(func() {
-				if _, err := p.connect(t.Context()); err != nil {
+				if _, err := p.connect(t.Context(), dial); err != nil {
 					t.Error(err)
 				}
 			})
@@ -102,9 +125,9 @@ func TestClientsArrivingTogetherSpread(t *testing.T) {
 }
 
 func TestConnectionMadeWhileGoingDownIsNotUsed(t *testing.T) {
-	var p *pool
 	var dialled []string
-	p = fakePool(2, func(ctx context.Context, address string) (net.Conn, error) {
+	p := fakePool(2)
+	dial := func(ctx context.Context, address string) (wire, error) {
 		dialled = append(dialled, address)
 		if len(dialled) == 1 {
 			for range 2 {
@@ -112,8 +135,8 @@ func TestConnectionMadeWhileGoingDownIsNotUsed(t *testing.T) {
 			}
 		}
 		return accept(ctx, address)
-	})
-	conn, err := p.connect(t.Context())
+	}
+	conn, err := p.connect(t.Context(), dial)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -130,20 +153,20 @@ func TestConnectionMadeWhileGoingDownIsNotUsed(t *testing.T) {
 }
 
 // swallows is a network in which s1 is a machine without power.
-func swallows(ctx context.Context, address string) (net.Conn, error) {
+func swallows(ctx context.Context, address string) (wire, error) {
 	if address == "s1" {
 		<-ctx.Done()
-		return nil, ctx.Err()
+		return nil, context.Cause(ctx)
 	}
 	return accept(ctx, address)
 }
 
 func TestSlowBackendIsNotWaitedFor(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p := fakePool(2, swallows)
+		p := fakePool(2)
 		p.turn = 1 // s1 is first
 		start := time.Now()
-		if _, err := p.connect(t.Context()); err != nil {
+		if _, err := p.connect(t.Context(), swallows); err != nil {
 			t.Fatal(err)
 		}
 		if got := time.Since(start); got != slowDial {
@@ -163,14 +186,15 @@ func TestSlowBackendIsNotWaitedFor(t *testing.T) {
 func TestConnectingEndsWithItsContext(t *testing.T) {
 	for range 50 {
 		synctest.Test(t, func(t *testing.T) {
-			p := fakePool(3, func(ctx context.Context, _ string) (net.Conn, error) {
+			p := fakePool(3)
+			dial := func(ctx context.Context, _ string) (wire, error) {
 				<-ctx.Done()
-				return nil, ctx.Err()
-			})
+				return nil, context.Cause(ctx)
+			}
 			ctx, cancel := context.WithCancel(t.Context())
 			time.AfterFunc(120*time.Millisecond, cancel)
 			start := time.Now()
-			if _, err := p.connect(ctx); !errors.Is(err, context.Canceled) || time.Since(start) != 120*time.Millisecond {
+			if _, err := p.connect(ctx, dial); !errors.Is(err, context.Canceled) || time.Since(start) != 120*time.Millisecond {
 				t.Errorf("ended after %v with %v", time.Since(start), err)
 			}
 			synctest.Wait()
@@ -185,12 +209,12 @@ func TestConnectingEndsWithItsContext(t *testing.T) {
 // need not wait for the end of the attempt.
 func TestConnectingEndsWhenTheBackendFalls(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p := fakePool(1, swallows)
+		p := fakePool(1)
 		start := time.Now()
 		time.AfterFunc(300*time.Millisecond, func() {
 			p.record(t.Context(), p.members[0], result{verdict: lost, err: errLate})
 		})
-		if _, err := p.connect(t.Context()); err == nil {
+		if _, err := p.connect(t.Context(), swallows); err == nil {
 			t.Fatal("connected")
 		}
 		if got := time.Since(start); got != 300*time.Millisecond {
@@ -221,7 +245,7 @@ func TestOutlook(t *testing.T) {
 		"three of five are":     {[]backend{fine, away, away, away, fine}, true, true},
 		"a server alone":        {[]backend{fine}, true, false},
 	} {
-		p := fakePool(len(c.backends), accept)
+		p := fakePool(len(c.backends))
 		for i, m := range p.members {
 			m.away.Store(c.backends[i].away)
 			p.record(t.Context(), m, result{verdict: c.backends[i].verdict})
@@ -234,17 +258,18 @@ func TestOutlook(t *testing.T) {
 
 func TestSuspectIsCheckedOnceAndPassedOver(t *testing.T) {
 	broken := true
-	p := fakePool(2, func(ctx context.Context, address string) (net.Conn, error) {
+	p := fakePool(2)
+	dial := func(ctx context.Context, address string) (wire, error) {
 		if broken && address == "s1" {
 			return nil, syscall.ECONNREFUSED
 		}
 		return accept(ctx, address)
-	})
+	}
 	for _, m := range p.members {
 		p.record(t.Context(), m, result{verdict: ready})
 	}
 	for range 5 {
-		if _, err := p.connect(t.Context()); err != nil {
+		if _, err := p.connect(t.Context(), dial); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -257,7 +282,7 @@ func TestSuspectIsCheckedOnceAndPassedOver(t *testing.T) {
 	// Nothing but a check clears it.
 	broken = false
 	p.record(t.Context(), p.members[0], result{verdict: ready})
-	if _, err := p.connect(t.Context()); err != nil {
+	if _, err := p.connect(t.Context(), dial); err != nil {
 		t.Fatal(err)
 	}
 	if diff := cmp.Diff([]int{1, 5}, p.connections()); diff != "" {
@@ -269,11 +294,11 @@ func TestSuspectIsCheckedOnceAndPassedOver(t *testing.T) {
 // each time it is back.
 func TestUnsteadyIsPassedOver(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p := fakePool(2, accept)
+		p := fakePool(2)
 		turn := func(v verdict) { p.record(t.Context(), p.members[0], judged(v)) }
 		gets := func(want ...int) {
 			t.Helper()
-			if _, err := p.connect(t.Context()); err != nil {
+			if _, err := p.connect(t.Context(), accept); err != nil {
 				t.Fatal(err)
 			}
 			if diff := cmp.Diff(want, p.connections()); diff != "" {
@@ -349,8 +374,8 @@ func TestWhenConnectionsAreCut(t *testing.T) {
 	for name, tt := range tests {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				p := fakePool(2, accept)
-				conn, err := p.connect(t.Context())
+				p := fakePool(2)
+				conn, err := p.connect(t.Context(), accept)
 				if err != nil {
 					t.Fatal(err)
 				}
@@ -390,9 +415,9 @@ func TestClientsStayWhileAllAreBusy(t *testing.T) {
 func cutWhileBusy(t *testing.T, busy time.Duration) (cut time.Duration) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
-		p, start := fakePool(2, accept), time.Now()
+		p, start := fakePool(2), time.Now()
 		p.waiting = func() time.Duration { return min(time.Since(start), busy) }
-		conn, err := p.connect(t.Context())
+		conn, err := p.connect(t.Context(), accept)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -416,18 +441,18 @@ func cutWhileBusy(t *testing.T, busy time.Duration) (cut time.Duration) {
 // API server that takes no more clients, if there is another.
 func TestStoppingServerIsLeft(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p := fakePool(2, accept)
+		p := fakePool(2)
 		p.record(t.Context(), p.members[0], judged(ready))
 		for range 3 {
-			if _, err := p.connect(t.Context()); err != nil {
+			if _, err := p.connect(t.Context(), accept); err != nil {
 				t.Fatal(err)
 			}
 		}
 		waits := true
 		for l := range p.members[0].links {
-			l.talk.client().says()
+			l.Asked()
 			if !waits {
-				l.talk.backend().says()
+				l.Answered(0)
 			}
 			waits = false
 		}
@@ -448,42 +473,21 @@ func TestStoppingServerIsLeft(t *testing.T) {
 }
 
 func TestRefusalAsksForSignOfLife(t *testing.T) {
-	ln := localListener(t)
-	p := fakePool(1, func(ctx context.Context, _ string) (net.Conn, error) {
-		return (&net.Dialer{KeepAliveConfig: keepAlive(patience)}).DialContext(ctx, "tcp", ln.Addr().String())
-	})
-	conn, err := p.connect(t.Context())
+	p := fakePool(1)
+	l, err := p.connect(t.Context(), accept)
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer closeAll(conn)
-	idle := func() (seconds int) {
-		raw, err := bare(conn).(*net.TCPConn).SyscallConn()
-		if err != nil {
-			t.Fatal(err)
-		}
-		var inner error
-		err = raw.Control(func(fd uintptr) {
-			seconds, inner = syscall.GetsockoptInt(int(fd), syscall.IPPROTO_TCP, syscall.TCP_KEEPIDLE)
-		})
-		if err := errors.Join(err, inner); err != nil {
-			t.Fatal(err)
-		}
-		return seconds
-	}
-	if got := idle(); got != 15 {
-		t.Errorf("keep-alive starts after %d s, want 15", got)
-	}
 	p.record(t.Context(), p.members[0], result{verdict: refused})
-	if got := idle(); got != 1 {
-		t.Errorf("keep-alive starts after %d s, want 1", got)
+	if got := l.wire.(*deadWire).idle; got != time.Second {
+		t.Errorf("keep-alive starts after %v, want 1s", got)
 	}
 }
 
 // TestStates: who waits for a change is told of each, at once, and of none after a while.
 func TestStates(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p := fakePool(2, accept)
+		p := fakePool(2)
 		first := p.states(t.Context(), 0)
 		if first.Version == 0 || len(first.Backends) != 2 || first.Backends[0].State != Unknown {
 			t.Fatalf("got %+v", first)
@@ -514,7 +518,7 @@ func TestStates(t *testing.T) {
 			t.Errorf("whoever has gone is kept for %v", time.Since(begin))
 		}
 		<-time.After(time.Nanosecond) // no two balancers start at the same one
-		if other := fakePool(2, accept).states(t.Context(), got.Version); other.Version == got.Version {
+		if other := fakePool(2).states(t.Context(), got.Version); other.Version == got.Version {
 			t.Error("another process has the same version")
 		}
 	})

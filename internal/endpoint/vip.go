@@ -232,11 +232,10 @@ func (k *keeper) write(c vrrp.Change) {
 }
 
 // watch is called before run, with what listens at the virtual IP.
-func (k *keeper) watch(ln net.Listener) net.Listener {
+func (k *keeper) watch(ln net.Listener) {
 	if tcp, ok := ln.Addr().(*net.TCPAddr); ok {
 		k.front = tcp.AddrPort()
 	}
-	return guests{ln, k.clients}
 }
 
 // follow tells the router how the balancer is. Light counts at once, darkness after a

@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"log/slog"
 	"net"
 	"net/http"
@@ -435,51 +434,37 @@ func closeAnswer(resp *http.Response) { _ = resp.Body.Close() }
 // TestGuests: who is connected at the virtual IP is known as long as that is so, and
 // is reset when it is closed, with its connection to the backend.
 func TestGuests(t *testing.T) {
-	address := serveTCP(t, func(conn *net.TCPConn) { _, _ = io.Copy(conn, conn) })
-	k := newKeeper(testVIP(), slog.New(slog.DiscardHandler))
-	front := localListener(t)
+	a, log := newAuthority(t), slog.New(slog.DiscardHandler)
+	front, other, k := localListener(t), localListener(t), newKeeper(testVIP(), log)
+	core := &Balancer{log: log, keeper: k, pool: newPool(testConfig(a, newAPIServer(t, a, "s1")).withDefaults(), 0, log)}
+	k.watch(front)
 	ctx, cancel := context.WithCancel(t.Context())
-	var ended sync.WaitGroup
-	dial := func(ctx context.Context, _ net.Conn) (net.Conn, error) {
-		conn, err := (&net.Dialer{}).DialContext(ctx, "tcp", address)
-		if err != nil {
-			return nil, err
-		}
-		ended.Add(1)
-		return &link{Conn: conn, release: ended.Done}, nil
-	}
-	done, watched := make(chan error, 1), k.watch(front)
-	go func() { done <- Forward(ctx, watched, dial, slog.New(slog.DiscardHandler)) }()
-	echo := func(conn net.Conn) {
-		t.Helper()
-		if _, err := conn.Write([]byte("x")); err != nil {
-			t.Fatal(err)
-		}
-		if _, err := io.ReadFull(conn, make([]byte, 1)); err != nil {
-			t.Fatal(err)
-		}
+	done := make(chan error, 1)
+	go func() { done <- core.forward(ctx, []net.Listener{other, front}) }()
+	connect := func(ln net.Listener) *apiClient {
+		c := (&balancer{t: t, front: ln.Addr().String(), roots: a.pool}).connect()
+		c.name()
+		return c
 	}
 	known := func() int { return len(k.clients.Wait(t.Context(), 0).Clients) }
 
-	first, second := dialTCP(t, front.Addr().String()), dialTCP(t, front.Addr().String())
-	echo(first)
-	echo(second)
+	first, second, elsewhere := connect(front), connect(front), connect(other)
 	if k.front.String() != front.Addr().String() || known() != 2 {
 		t.Errorf("%d are known at %s", known(), k.front)
 	}
-	_ = first.Close()
+	closeAll(first.conn)
 	eventually(t, "one has left", func() bool { return known() == 1 })
-	if l := k.clients.Wait(t.Context(), 0); l.Clients[0].String() != second.LocalAddr().String() {
-		t.Errorf("%v is there, want %s", l.Clients, second.LocalAddr())
+	if l := k.clients.Wait(t.Context(), 0); l.Clients[0].String() != second.conn.LocalAddr().String() {
+		t.Errorf("%v is there, want %s", l.Clients, second.conn.LocalAddr())
 	}
 	if closed := k.clients.Close(); len(closed) != 1 {
 		t.Errorf("closed %v", closed)
 	}
-	if _, err := second.Read(make([]byte, 1)); !errors.Is(err, syscall.ECONNRESET) {
+	if _, err := second.r.ReadByte(); !errors.Is(err, syscall.ECONNRESET) {
 		t.Errorf("the client reads %v", err)
 	}
-	ended.Wait()
-	eventually(t, "nobody is left", func() bool { return known() == 0 })
+	eventually(t, "nobody is left of them", func() bool { return known() == 0 && core.pool.connections()[0] == 1 })
+	elsewhere.name()
 	cancel()
 	if err := <-done; err != nil {
 		t.Error(err)

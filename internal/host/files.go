@@ -1,7 +1,7 @@
 // Package host is the Linux machine kuorum runs on: files written so that a
 // power cut cannot halve them, processes, namespaces, mounts, cgroups and
-// links. It is the only package that speaks netlink or raw system calls; it
-// knows nothing of Kubernetes.
+// links. Beside nftable and relay it is the only package that speaks netlink or
+// raw system calls; it knows nothing of Kubernetes.
 package host
 
 import (

@@ -14,10 +14,10 @@ import (
 	"net/netip"
 	"os"
 	"slices"
+	"sync"
 	"time"
 
 	"kuorum/internal/agent"
-	"kuorum/internal/endpoint"
 	"kuorum/internal/host"
 	"kuorum/internal/pki"
 	"kuorum/internal/registry"
@@ -60,8 +60,22 @@ func (t tunnel) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		_, _ = far.Close(), near.Close() // neither was used yet
 		return
 	}
-	// It ends with the lab process at the latest.
-	endpoint.Splice(context.WithoutCancel(r.Context()), near, far)
+	splice(near, far) // it ends with the lab process at the latest
+}
+
+// splice copies both ways until both sides have ended or one breaks, and closes them. The end of one direction is passed on alone.
+func splice(near, far net.Conn) {
+	cut := func() { _, _ = near.Close(), far.Close() } // which also ends the other direction's copy
+	defer cut()
+	pass := func(to, from net.Conn) {
+		if _, err := io.Copy(to, from); err != nil || closeWrite(to) != nil {
+			cut()
+		}
+	}
+	var out sync.WaitGroup
+	out.Go(func() { pass(far, near) })
+	pass(near, far)
+	out.Wait()
 }
 
 func refuse(w http.ResponseWriter, status int, why string) {
@@ -148,8 +162,10 @@ type tunnelled struct {
 func (t *tunnelled) Read(p []byte) (int, error) { return t.reader.Read(p) }
 
 // CloseWrite ends our direction and leaves the other one open.
-func (t *tunnelled) CloseWrite() error {
-	half, ok := t.Conn.(interface{ CloseWrite() error })
+func (t *tunnelled) CloseWrite() error { return closeWrite(t.Conn) }
+
+func closeWrite(conn net.Conn) error {
+	half, ok := conn.(interface{ CloseWrite() error })
 	if !ok {
 		return net.ErrClosed
 	}

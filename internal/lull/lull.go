@@ -30,30 +30,21 @@ const (
 	patience = 500 * time.Millisecond
 )
 
-// Gate is where what clients send waits during a lull. The zero value is open, and so is a nil one for ever.
-// It may be used by several goroutines.
+// Gate is where what clients send waits during a lull. The zero value is open. It may be used by several goroutines.
 type Gate struct {
-	over atomic.Pointer[chan struct{}] // closed at the end of the present lull; nil: there is none
+	over atomic.Pointer[time.Time] // the end of the last lull; nil: there was none
 }
 
 // Begin shuts the gate for 90 ms from now. It does not block.
-func (g *Gate) Begin() {
-	over := make(chan struct{})
-	g.over.Store(&over)
-	time.AfterFunc(length, func() {
-		g.over.CompareAndSwap(&over, nil)
-		close(over)
-	})
-}
+func (g *Gate) Begin() { g.over.Store(new(time.Now().Add(length))) }
 
-// Pass blocks until the lull is over that is now, if one is: lulls that follow each other starve nobody.
-func (g *Gate) Pass() {
-	if g == nil {
-		return
-	}
+// Shut is how long the present lull goes on; 0 if there is none. Who has waited so long passes without asking again:
+// lulls that follow each other starve nobody.
+func (g *Gate) Shut() time.Duration {
 	if over := g.over.Load(); over != nil {
-		<-*over
+		return max(0, time.Until(*over))
 	}
+	return 0
 }
 
 // Await has a lull begin at the balancers that carry the cluster's virtual IP, and returns when etcd's lead should be handed over: 40 to

@@ -15,12 +15,12 @@ func TestGate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		waits := func(g *Gate) time.Duration {
 			begun := time.Now()
-			g.Pass()
+			<-time.After(g.Shut())
 			return time.Since(begun)
 		}
 		var g Gate
-		if none, open := waits(nil), waits(&g); none != 0 || open != 0 {
-			t.Errorf("without a lull it takes %v and %v", none, open)
+		if open := waits(&g); open != 0 {
+			t.Errorf("without a lull it takes %v", open)
 		}
 		g.Begin()
 		time.AfterFunc(length/3, g.Begin)
@@ -93,7 +93,7 @@ func TestAwait(t *testing.T) {
 
 func shut(gates []Gate) (n int) {
 	for i := range gates {
-		if gates[i].over.Load() != nil {
+		if gates[i].Shut() > 0 {
 			n++
 		}
 	}

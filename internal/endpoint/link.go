@@ -1,0 +1,123 @@
+package endpoint
+
+import (
+	"context"
+	"io"
+	"net"
+	"net/netip"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"kuorum/internal/host"
+	"kuorum/internal/lull"
+	"kuorum/internal/parting"
+	"kuorum/internal/relay"
+)
+
+const (
+	// muteFor is how long a client may be connected and say nothing: as long as client-go
+	// waits for a server in a TLS handshake.
+	muteFor = 10 * time.Second
+	// lastWords is how long a client may go on after its API server has ended its side.
+	lastWords = 10 * time.Second
+)
+
+// forward links each client of fronts with a backend, and blocks as relay.Serve does. One for whom there is none is closed; only
+// the first of them in a row is logged.
+func (b *Balancer) forward(ctx context.Context, fronts []net.Listener) error {
+	var stuck atomic.Bool
+	lead := func(client *relay.Conn) {
+		b.pool.find(dialFor(client), func(l *link, err error) {
+			if err == nil {
+				stuck.Store(false)
+				relay.Join(client, l.wire.(*relay.Conn), l)
+				return
+			}
+			closeAll(client)
+			if ctx.Err() == nil && !stuck.Swap(true) {
+				go b.log.WarnContext(ctx, "cannot connect a client", "error", err) // no client must wait for a disk
+			}
+		})
+	}
+	return relay.Serve(ctx, fronts, relay.Config{
+		Arrive: b.keeper.receive, Lead: lead, Mute: muteFor, LastWords: lastWords, KeepAlive: patience, Refuse: b.refuse, Log: b.log,
+	})
+}
+
+// wire is a *relay.Conn, but for tests.
+type wire interface {
+	io.Closer
+	host.Socket
+	KeepAlive(idle time.Duration) error
+}
+
+// dialer connects to a backend as relay.Conn.Dial does.
+type dialer func(address string, done func(wire, error)) (abort func(error))
+
+func dialFor(client *relay.Conn) dialer {
+	return func(address string, done func(wire, error)) func(error) {
+		to, _ := netip.ParseAddrPort(address) // Validate has seen to it
+		return client.Dial(to, func(server *relay.Conn, err error) { done(server, err) })
+	}
+}
+
+// link is a connection to a backend, and the relay.Tap of it; closing it takes it off the books.
+type link struct {
+	wire
+	talk
+	once    sync.Once
+	release func()
+}
+
+func (l *link) Close() error {
+	l.once.Do(l.release)
+	return l.wire.Close()
+}
+
+// talk is what is known of what goes on between a client and a backend. Only the two
+// of them know the requests that are under way; but as a rule there are none when the
+// backend was the last to say something, some time ago.
+type talk struct {
+	began           time.Time
+	asked, answered atomic.Int64 // when somebody last said something, in ns after began; zero: never
+	words           atomic.Int64 // how often the client has
+	unread          atomic.Bool  // a part of an answer waits here for the client
+	gate            *lull.Gate   // that the client's words pass
+}
+
+func (t *talk) Asks() (hold time.Duration) {
+	t.Asked() // who has begun to ask waits for an answer, also if the other is slow to hear it
+	t.words.Add(1)
+	return t.gate.Shut()
+}
+
+func (t *talk) Asked() { t.asked.Store(t.age()) }
+
+func (t *talk) Answered(waiting int) {
+	t.answered.Store(t.age())
+	t.unread.Store(waiting > 0)
+}
+
+func (t *talk) age() int64 { return max(1, int64(time.Since(t.began))) }
+
+// silence is how long ago either side last said something, if that is known: not before the first answer.
+func (t *talk) silence() (s parting.Silence, known bool) {
+	last := t.answered.Load()
+	if last == 0 {
+		return s, false
+	}
+	now := time.Since(t.began)
+	s.Pace = now / time.Duration(max(1, t.words.Load()))
+	s.Client, s.Server = now-time.Duration(t.asked.Load()), now-time.Duration(last)
+	return s, true
+}
+
+// closeAll ignores errors: a connection is closed because it is of no use.
+func closeAll(conns ...io.Closer) {
+	for _, conn := range conns {
+		if conn != nil {
+			_ = conn.Close()
+		}
+	}
+}

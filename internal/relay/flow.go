@@ -1,0 +1,179 @@
+package relay
+
+import (
+	"bytes"
+	"errors"
+	"io"
+	"syscall"
+	"time"
+)
+
+const (
+	// messageSize is more than most requests and answers. To copy one costs less than to have the kernel move it
+	// through a pipe. It is also the most that is kept here of what a client has sent.
+	messageSize = 16 << 10
+	// streamSize is how much of a longer answer is spliced at a time, and so the most that is kept for a slow client.
+	streamSize = 256 << 10
+	// movesInTurn is how many of either a direction may move before all others have had their turn.
+	movesInTurn = 4
+)
+
+// Tap hears when a client and its server say something, and never what.
+type Tap interface {
+	// Asks tells that bytes of the client have come. They are held back for as long as it says.
+	Asks() (hold time.Duration)
+	// Asked tells that some of them have been passed on.
+	Asked()
+	// Answered tells that bytes of the server have come or have been passed on, and how many wait for the client to read.
+	Answered(waiting int)
+	// Closer is called once, from any goroutine, when the server's connection has been closed.
+	io.Closer
+}
+
+// Join passes bytes both ways until both directions have ended, or either connection breaks or is closed; then both are
+// closed. The end of one direction is passed on as such (half-close). It must be called by the done of the
+// client.Dial that has made server.
+func Join(client, server *Conn, tap Tap) {
+	client.atClose(server.close)
+	server.atClose(client.close)
+	server.atClose(func() { _ = tap.Close() })
+	p := &pair{
+		up:   flow{from: client, to: server, tap: tap, asks: true},
+		down: flow{from: server, to: client, tap: tap},
+	}
+	client.ready, server.ready = p.turn, p.turn
+	p.turn()
+	_ = server.KeepAlive(server.loop.KeepAlive) // now, while the server works; it fails if that has gone
+}
+
+// pair is a client and its server.
+type pair struct{ up, down flow }
+
+func (p *pair) turn() {
+	client, answering := p.up.from, !p.down.ended
+	if p.down.turn(&p.up) != nil || p.up.turn(&p.down) != nil {
+		client.close()
+	} else if answering && p.down.ended {
+		client.closeAfter(client.loop.LastWords)
+	}
+}
+
+// flow is one direction of a pair.
+type flow struct {
+	from, to *Conn
+	tap      Tap
+	asks     bool // from is the client
+
+	waiting   []byte    // read and not passed on; nothing more is read meanwhile
+	until     time.Time // when that may be
+	streaming bool      // more than a message has come at once
+	ended     bool
+}
+
+// turn moves what it can. Any error ends the pair, and io.EOF is that both directions have ended.
+func (f *flow) turn(back *flow) error {
+	if f.ended {
+		if f.asks && f.from.broken {
+			return io.EOF
+		}
+		return nil
+	}
+	err := f.move()
+	if !errors.Is(err, io.EOF) || back.ended {
+		return err
+	}
+	f.ended = true
+	_ = f.to.control(closeWrite) // it is broken, which the way back finds
+	return nil
+}
+
+// move returns io.EOF at the end of f.from.
+func (f *flow) move() error {
+	if err := f.flush(); err != nil {
+		return err
+	}
+	for moves := 0; f.from.readable && len(f.waiting) == 0; moves++ {
+		if moves == movesInTurn {
+			f.from.again()
+			return nil
+		}
+		next := f.copy
+		if f.streaming {
+			next = f.splice
+		}
+		if err := next(); errors.Is(err, syscall.EAGAIN) {
+			f.from.readable, f.streaming = false, false
+		} else if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (f *flow) flush() error {
+	if len(f.waiting) == 0 || time.Now().Before(f.until) {
+		return nil
+	}
+	n, err := f.send(f.waiting)
+	if f.waiting = f.waiting[n:]; len(f.waiting) == 0 {
+		f.waiting = nil
+	}
+	if n > 0 {
+		f.moved()
+	}
+	return err
+}
+
+// send drops what a server that has gone does not take: to close the client now would reset it, with the end of
+// its answer still on the way.
+func (f *flow) send(data []byte) (int, error) {
+	n, err := f.to.offer(func(fd int) (int, error) { return send(fd, data) })
+	if err != nil && f.asks {
+		return len(data), nil
+	}
+	return n, err
+}
+
+func (f *flow) moved() {
+	if f.asks {
+		f.tap.Asked()
+	} else {
+		f.tap.Answered(len(f.waiting))
+	}
+}
+
+func (f *flow) copy() error {
+	buffer := f.from.loop.buffer
+	n, err := f.from.transfer(func(fd int) (int, error) { return receive(fd, buffer, 0) })
+	if err != nil {
+		return err
+	}
+	// Who gets less than there is room for has got all, and need not ask again (epoll(7), question 9).
+	f.from.readable = n == len(buffer) || f.from.ending
+	if !f.asks { // else the kernel would move bytes past a hold
+		f.streaming = n == len(buffer)
+	} else if hold := f.tap.Asks(); hold > 0 {
+		f.waiting, f.until = bytes.Clone(buffer[:n]), time.Now().Add(hold)
+		time.AfterFunc(hold, f.to.again)
+		return nil
+	}
+	sent, err := f.send(buffer[:n])
+	f.waiting = bytes.Clone(buffer[sent:n])
+	f.moved()
+	return err
+}
+
+func (f *flow) splice() error {
+	pipe := f.from.loop.pipe
+	n, err := f.from.transfer(pipe.fill)
+	if err != nil {
+		return err
+	}
+	sent, err := f.to.offer(func(fd int) (int, error) { return pipe.pour(fd, n) })
+	f.waiting = pipe.empty(n - sent) // also after an error: the pipe is everybody's
+	f.moved()
+	if err != nil {
+		return err
+	}
+	return f.flush() // a signal, too, cuts splice(2) short, and the poller tells only of room that has been missed
+}
