@@ -9,7 +9,6 @@ import (
 	"io/fs"
 	"net"
 	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"syscall"
@@ -194,7 +193,7 @@ func (a *app) leaveAlone(ctx context.Context) error {
 	case err == nil:
 		return awaitLeft(ctx)
 	case noAgent(err):
-		if err := nothingRuns(filepath.Join(component.RunDir, "components")); err != nil {
+		if err := nothingRuns(component.RecordDir); err != nil {
 			return err
 		}
 		return membership.Leave(component.EtcDir, component.VarDir)

@@ -49,6 +49,9 @@ const (
 	etcdCA    = "etcd/ca.crt"
 )
 
+// RecordDir is where the agent notes which process each component is.
+const RecordDir = RunDir + "/components"
+
 // AgentLog is the agent's own log in LogDir.
 const AgentLog = "agent.log"
 

@@ -282,11 +282,12 @@ func balancer(m Machine) Component {
 	text := fmt.Sprintf(`listen: ["127.0.0.1:%[1]d", "%[2]s:%[1]d"%[9]s]
 status: 127.0.0.1:%[3]d
 local: "%[4]s"
+records: %[11]s
 ca: %[5]s
 cert: %[6]s
 key: %[7]s
 %[10]sbackends:
-%[8]s`, PortAPI, m.Node.Address, portStatus, local, pki("ca.crt"), pki("endpoint.crt"), pki("endpoint.key"), backends.String(), listen, vip)
+%[8]s`, PortAPI, m.Node.Address, portStatus, local, pki("ca.crt"), pki("endpoint.crt"), pki("endpoint.key"), backends.String(), listen, vip, RecordDir)
 	// Every connection of the node goes through it: servers come and go
 	// without a restart (ADR 0014).
 	file := config("endpoint.yaml", []byte(text))
@@ -312,7 +313,7 @@ key: %[7]s
 // balancerVersion is raised with each change of what the balancer's file may have, or
 // of what its agent asks it: a running one is adopted by the next agent, also when that
 // is another kuorum's.
-const balancerVersion = "KUORUM_ENDPOINT=3"
+const balancerVersion = "KUORUM_ENDPOINT=4"
 
 // EndpointStatus is where a node's balancer tells how it is, to this machine alone.
 const EndpointStatus = "http://127.0.0.1:6442"

@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"kuorum/internal/cluster"
+	"kuorum/internal/host"
+	"kuorum/internal/supervise"
 	"kuorum/internal/vrrp"
 	"kuorum/internal/yamljson"
 )
@@ -35,6 +37,9 @@ type Config struct {
 	// Local is the name of the backend on this machine, or empty. It wins
 	// when several backends have equally few connections.
 	Local string `json:"local,omitempty"`
+	// Records is the directory in which this machine's agent notes its processes. By it the local backend is
+	// known to stand still, however slow all are. Empty: that is judged as the others are.
+	Records string `json:"records,omitempty"`
 
 	// VIP is nil where no virtual IP can be on this machine. Its Peers and Rank may
 	// change while it runs.
@@ -286,6 +291,14 @@ func parseAddress(s string) (netip.AddrPort, error) {
 		return netip.AddrPort{}, fmt.Errorf("%q is not IP:PORT", s)
 	}
 	return addr, nil
+}
+
+// localHeld is host.Held of this machine's API server.
+func (c Config) localHeld() (used time.Duration, held bool) {
+	if c.Records == "" {
+		return 0, false
+	}
+	return host.Held(supervise.LastPID(c.Records, "kube-apiserver"))
 }
 
 // clientTLS reads the check's files. HTTP/1.1 is left as the only protocol: a

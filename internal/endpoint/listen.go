@@ -257,7 +257,7 @@ func (p *pool) dead(m *member, now time.Time) bool {
 		return other.state != Down && !other.heard.Before(m.missed) && (other.since.Before(m.missed) || now.Sub(other.since) >= illFor)
 	}
 	silence := p.pace.limit(now, slowness*time.Duration(p.cfg.Timeout)) / 2 // who is lost has said nothing for two thirds of that
-	return m.away.Load() || slices.ContainsFunc(p.members, answers) && now.Sub(m.spoke()) >= silence
+	return m.away.Load() || slices.ContainsFunc(p.members, answers) && (m.still || now.Sub(m.spoke()) >= silence)
 }
 
 // askBeside has all others checked now.

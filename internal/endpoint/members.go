@@ -131,7 +131,7 @@ func (p *pool) keepChecking(ctx context.Context, m *member) {
 			probe.close()
 		}
 		p.noteQuestion(m)
-		r := probe.check(ctx)
+		r := p.checkBy(ctx, probe, m)
 		if ctx.Err() != nil {
 			return
 		}
@@ -140,6 +140,50 @@ func (p *pool) keepChecking(ctx context.Context, m *member) {
 			m.kickAfter(hopefulInterval)
 		}
 	})
+}
+
+// A process stands still when so many looks in a row, this far apart, find it held, and it has not run between them.
+const stillLooks, stillPause = 4, 30 * time.Millisecond
+
+var errStill = errors.New("its process stands still")
+
+// checkBy checks m. How long to wait for an answer is a guess, but not where that is on this machine: the kernel
+// tells a process that is frozen from one that is slow.
+func (p *pool) checkBy(ctx context.Context, probe *probe, m *member) result {
+	if !p.locked(func(m *member) bool { return m.Name == p.local && m.state == Healthy }, m) || !p.dispensable(m) {
+		return probe.check(ctx)
+	}
+	ctx, end := context.WithCancelCause(ctx)
+	defer end(nil)
+	go func() {
+		if awaitStill(ctx, p.held) {
+			end(errStill)
+		}
+	}()
+	r := probe.check(ctx)
+	if r.verdict != ready && errors.Is(context.Cause(ctx), errStill) {
+		r.verdict, r.err, r.strained = lost, errStill, false
+	}
+	return r
+}
+
+// awaitStill blocks until a process stands still, or ctx ends: then it is false.
+func awaitStill(ctx context.Context, look func() (used time.Duration, held bool)) bool {
+	var last time.Duration
+	for looks := 0; looks < stillLooks; {
+		if !wait(ctx, stillPause) {
+			return false
+		}
+		switch used, held := look(); {
+		case !held:
+			looks = 0
+		case used != last:
+			looks, last = 1, used
+		default:
+			looks++
+		}
+	}
+	return true
 }
 
 // noteQuestion notes that a check of m begins.

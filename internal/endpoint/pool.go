@@ -2,6 +2,7 @@ package endpoint
 
 import (
 	"context"
+	"errors"
 	"log/slog"
 	"slices"
 	"sync"
@@ -41,6 +42,8 @@ type pool struct {
 	gate lull.Gate     // of all links
 	// waiting is host.Waiting, but for tests.
 	waiting func() time.Duration
+	// held is host.Held of the local backend.
+	held func() (time.Duration, bool)
 
 	mu      sync.Mutex
 	members []*member // never empty
@@ -68,6 +71,7 @@ type member struct {
 
 	health
 	suspect bool      // a connect failed since the last check
+	still   bool      // the last check has seen its process stand still
 	idle    bool      // clients have waited in vain, and it has done no work since
 	ailing  bool      // it says that it does not work; ill may not count yet
 	leaving time.Time // until then it is about to stop
@@ -119,7 +123,7 @@ type result struct {
 func newPool(cfg Config, turn uint, log *slog.Logger) *pool {
 	p := &pool{
 		changed: make(chan struct{}, 1), cfg: cfg, log: log, local: cfg.Local, turn: turn, slow: slowDial,
-		waiting: host.Waiting,
+		waiting: host.Waiting, held: cfg.localHeld,
 		version: uint64(time.Now().UnixNano()), turned: make(chan struct{}), //nolint:gosec // after 1970
 	}
 	for _, b := range cfg.Backends {
@@ -230,6 +234,7 @@ func (p *pool) apply(m *member, r result, now time.Time) []event {
 // note keeps what a check has found out, which ended at that moment.
 func (m *member) note(r result, judged moment) {
 	m.judged, m.suspect, m.latency, m.problem = judged, false, r.latency, ""
+	m.still = errors.Is(r.err, errStill)
 	if r.err != nil {
 		m.problem = r.err.Error()
 	}

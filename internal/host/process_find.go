@@ -5,9 +5,11 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"golang.org/x/sys/unix"
 )
@@ -30,8 +32,27 @@ func Stopped(pid int) bool {
 	return err != nil || s.state == 'T' || s.dead()
 }
 
-func readStat(pid int) (stat, error) {
-	data, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
+// Held tells whether a process is kept from running at this moment, and not for want of a processor: none of its threads
+// runs or could, and one is stopped or waits for a disk. If so, used is its processor time so far. One that sleeps of its
+// own will is not held, nor is one that has gone.
+func Held(pid int) (used time.Duration, held bool) {
+	threads, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*", pid)) // the pattern is right
+	for _, thread := range threads {
+		s, err := readStatIn(thread)
+		if err != nil || s.state == 'R' {
+			return 0, false
+		}
+		held = held || s.state == 'T' || s.state == 't' || s.state == 'D'
+	}
+	var now unix.Timespec
+	err := unix.ClockGettime(int32(^pid<<3|2), &now) // as clock_getcpuclockid(3) makes it
+	return time.Duration(now.Nano()), held && err == nil
+}
+
+func readStat(pid int) (stat, error) { return readStatIn(fmt.Sprintf("/proc/%d", pid)) }
+
+func readStatIn(dir string) (stat, error) {
+	data, err := os.ReadFile(filepath.Join(dir, "stat"))
 	if errors.Is(err, os.ErrNotExist) || errors.Is(err, unix.ESRCH) {
 		return stat{}, ErrGone
 	}

@@ -270,7 +270,7 @@ func (m *Machine) find(name string) (pid int, start uint64, err error) {
 	if name == fault.Agent {
 		return host.FindChild(m.init.Process.Pid, fault.Agent)
 	}
-	records := filepath.Join("/proc", strconv.Itoa(m.init.Process.Pid), "root", component.RunDir, "components")
+	records := filepath.Join("/proc", strconv.Itoa(m.init.Process.Pid), "root", component.RecordDir)
 	if err := fault.CheckName("component of "+m.Node.Name, name, append(supervise.Recorded(records), fault.Agent)); err != nil {
 		return 0, 0, fmt.Errorf("%w: %w", err, host.ErrGone)
 	}

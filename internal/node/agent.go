@@ -130,7 +130,7 @@ func NewAgent(options Options, disk membership.Disk, doors *doors) (*Agent, erro
 	if err := a.connect(); err != nil {
 		return nil, fmt.Errorf("cannot configure node %s: %w", machine.Node.Name, err)
 	}
-	a.supervisor, err = supervise.New(filepath.Join(component.RunDir, "components"), options.Log, a.bequeath(a.mourn(a.holdBack(processes(machine, a.components)))))
+	a.supervisor, err = supervise.New(component.RecordDir, options.Log, a.bequeath(a.mourn(a.holdBack(processes(machine, a.components)))))
 	if err != nil {
 		return nil, fmt.Errorf("cannot supervise node %s: %w", machine.Node.Name, err)
 	}

@@ -247,18 +247,33 @@ func (s *Supervisor) retire(ctx context.Context, r record, c *child) error {
 // in this process' numbering, while a record has its own machine's. The error
 // is host.ErrGone when no such component runs. It reads all of /proc.
 func Find(dir, name string) (pid int, startTime uint64, err error) {
-	data, err := os.ReadFile(filepath.Join(dir, name+recordSuffix))
-	if errors.Is(err, os.ErrNotExist) {
-		return 0, 0, fmt.Errorf("cannot find component %s: %w", name, host.ErrGone)
-	}
+	r, err := lookUp(dir, name)
 	if err != nil {
 		return 0, 0, fmt.Errorf("cannot find component %s: %w", name, err)
 	}
+	return host.FindLeader(r.variable())
+}
+
+// LastPID is that of the last start of a component of this machine, whose record is in dir; 0 if none is known. It costs
+// one small file, and does not look whether the process is still there.
+func LastPID(dir, name string) int {
+	r, _ := lookUp(dir, name)
+	return r.PID
+}
+
+func lookUp(dir, name string) (record, error) {
+	data, err := os.ReadFile(filepath.Join(dir, name+recordSuffix))
+	if errors.Is(err, os.ErrNotExist) {
+		return record{}, host.ErrGone
+	}
+	if err != nil {
+		return record{}, err
+	}
 	var r record
 	if err := json.Unmarshal(data, &r); err != nil || r.Launch == "" {
-		return 0, 0, fmt.Errorf("cannot find component %s: its record is damaged: %w", name, host.ErrGone)
+		return record{}, fmt.Errorf("its record is damaged: %w", host.ErrGone)
 	}
-	return host.FindLeader(r.variable())
+	return r, nil
 }
 
 // Recorded names the components that have a record in dir, in order.

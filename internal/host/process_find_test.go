@@ -1,0 +1,44 @@
+package host
+
+import (
+	"os/exec"
+	"syscall"
+	"testing"
+	"time"
+)
+
+func TestHeld(t *testing.T) {
+	for script, state := range map[string]byte{"while :; do :; done": 'R', "exec sleep 1000": 'S'} {
+		cmd := exec.CommandContext(t.Context(), "sh", "-c", script)
+		if err := cmd.Start(); err != nil {
+			t.Fatal(err)
+		}
+		when := func(signal syscall.Signal, state byte) (time.Duration, bool) {
+			t.Helper()
+			_ = cmd.Process.Signal(signal)
+			for end := time.Now().Add(time.Minute); time.Now().Before(end); <-time.After(time.Millisecond) {
+				before, _ := readStat(cmd.Process.Pid)
+				used, held := Held(cmd.Process.Pid)
+				if after, _ := readStat(cmd.Process.Pid); before.state == state && after.state == state {
+					return used, held
+				}
+			}
+			t.Fatalf("%s: its state is never %c", script, state)
+			return 0, false
+		}
+		first, held := when(syscall.SIGSTOP, 'T')
+		if !held {
+			t.Errorf("%s: it is stopped, and not held", script)
+		}
+		if _, held := when(syscall.SIGCONT, state); held {
+			t.Errorf("%s: it goes on, and is held", script)
+		}
+		if second, _ := when(syscall.SIGSTOP, 'T'); state == 'S' && second <= first {
+			t.Errorf("%s: it has used %v, and %v when it has run again", script, first, second)
+		}
+		_, _ = cmd.Process.Kill(), cmd.Wait()
+		if _, held := Held(cmd.Process.Pid); held {
+			t.Errorf("%s: it has gone, and is held", script)
+		}
+	}
+}
