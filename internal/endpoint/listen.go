@@ -10,7 +10,7 @@ import (
 )
 
 const (
-	// listenInterval is how often the pool looks whether answers are missing.
+	// listenInterval is how often the pool looks whether answers are missing, and a keeper at what may have changed.
 	listenInterval = 40 * time.Millisecond
 	// owingFor is how long a backend may say nothing while its client speaks before
 	// it is checked, out of turn. Many answers take longer: a check costs little.
@@ -37,19 +37,20 @@ const (
 // long before its next check is due: that makes frequent checks needless while
 // nobody waits for anything. It returns when ctx is done.
 func (p *pool) listenIn(ctx context.Context) {
-	tick := time.NewTicker(listenInterval)
-	defer tick.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-		}
+	beat(ctx, func() {
 		now := time.Now()
 		for _, m := range p.owing(now) {
 			m.ask()
 		}
 		p.tell(ctx, p.stuck(now))
+	})
+}
+
+// beat calls look at once and then every listenInterval, until ctx is done. All who look do so at the same moments:
+// to be woken costs an idle balancer far more than the looks.
+func beat(ctx context.Context, look func()) {
+	for look(); wait(ctx, listenInterval-time.Duration(time.Now().UnixNano())%listenInterval); {
+		look()
 	}
 }
 

@@ -26,9 +26,6 @@ const darkness = 500 * time.Millisecond
 // address by then says so several times in it.
 const reunion = time.Second
 
-// look is how often a keeper looks at what may have changed.
-const look = 50 * time.Millisecond
-
 // keeper runs the virtual router of this machine.
 type keeper struct {
 	log     *slog.Logger
@@ -89,7 +86,7 @@ func (k *keeper) run(ctx, serving context.Context, outlook func() (lit, apart bo
 	var all sync.WaitGroup
 	defer all.Wait()
 	all.Go(func() { k.follow(ctx, outlook) })
-	all.Go(func() { watch(ctx, look, nil, func(context.Context) { k.tick() }) }) // it may wait for nft, and the router must not
+	all.Go(func() { beat(ctx, k.tick) }) // it may wait for nft, and the router must not
 	all.Go(func() { k.again(ctx, k.obey) })
 	all.Go(func() { k.react(ctx) })
 	over := make(chan struct{})
@@ -244,10 +241,10 @@ func (k *keeper) watch(ln net.Listener) {
 // connections once more.
 func (k *keeper) follow(ctx context.Context, outlook func() (lit, apart bool)) {
 	// What is away has been so for at least resending when it is known.
-	silence := max(look, 3*time.Duration(k.config().Interval)-resending)
+	silence := max(listenInterval, 3*time.Duration(k.config().Interval)-resending)
 	seen, together := time.Now(), time.Now() // the last light, or the start; and the last time not apart
 	var alone time.Time                      // for the last time
-	watch(ctx, look, nil, func(context.Context) {
+	beat(ctx, func() {
 		now := time.Now()
 		lit, apart := outlook()
 		if lit {
