@@ -3,8 +3,10 @@
 package netpolicy
 
 import (
+	"net/netip"
 	"testing"
 
+	"kuorum/internal/host"
 	"kuorum/internal/nftable"
 	"kuorum/internal/testnet"
 )
@@ -43,7 +45,7 @@ func BenchmarkRealLook(b *testing.B) {
 	}
 }
 
-// BenchmarkRealOneMore is what a new pod waits for there: one comes, and goes again.
+// BenchmarkRealOneMore is what a new pod waits for there, with the look at conntrack: one comes, and goes again.
 func BenchmarkRealOneMore(b *testing.B) {
 	few, more := oneMore()
 	comeAndGo(b, few, more)
@@ -59,6 +61,7 @@ func BenchmarkRealFirstOfItsPolicy(b *testing.B) {
 
 func comeAndGo(b *testing.B, few, more World) {
 	b.Helper()
+	nobody := netip.MustParseAddr("240.0.0.1") // conntrack's table is one for all namespaces, and is read whole
 	ways(b, func(b *testing.B, send func(nftable.Transaction)) {
 		has := Compile(few, IPv4Only, Rules{})
 		send(has.Whole())
@@ -66,6 +69,9 @@ func comeAndGo(b *testing.B, few, more World) {
 			next := Compile(w, IPv4Only, has)
 			send(next.Change(has))
 			has = next
+			if err := host.ForgetConnections(nobody); err != nil {
+				b.Fatal(err)
+			}
 		}
 	})
 }

@@ -53,7 +53,8 @@ func send(network int, batch []netlink.Message) error {
 	if err != nil {
 		return err
 	}
-	defer func() { _ = socket.Close() }() // the answer has told all
+	// The answer has told all, and the rules are in force. Who closes waits 10 ms more, until the kernel has freed the former ones.
+	defer func() { go func() { _ = socket.Close() }() }()
 	// Refusals that find no room are to be dropped without a word: that word would come before the first of them.
 	if err := errors.Join(socket.SetWriteBuffer(room), socket.SetOption(netlink.NoENOBUFS, true)); err != nil {
 		return err
