@@ -214,7 +214,11 @@ func TestByWorth(t *testing.T) {
 		on("dead", cluster.EtcdStatus{Error: "refused"}),
 		{Name: "off", Power: lab.PowerOff},
 	}
+	flaws := map[string]string{"without a quorum": "no leader", "cut off for long": "no leader", "damaged": "damaged"}
 	for i, better := range want {
+		if got, want := flaw(better), flaws[better.Name]; !strings.Contains(got, want) || want == "" && got != "" {
+			t.Errorf("of %q it warns %q", better.Name, got)
+		}
 		for _, worse := range want[i+1:] {
 			if byWorth(better, worse) >= 0 || byWorth(worse, better) <= 0 {
 				t.Errorf("%q does not come before %q", better.Name, worse.Name)

@@ -174,7 +174,12 @@ func (a *app) etcdctl(l *lab.Lab, args []string) error {
 	if isSnapshot(args) {
 		look = l.Status
 	}
-	env := a.environ(etcdctlEnv(args, a.bestFirst(l, look), keys))
+	endpoints, best := a.bestFirst(l, look)
+	chosen := etcdctlEnv(args, endpoints, keys)
+	if _, ours := chosen["ETCDCTL_ENDPOINTS"]; ours && isSnapshot(args) && flaw(best) != "" {
+		a.talk("warning: the best member that answers is %s, %s\n  see: kuorum status\n", best.Name, flaw(best))
+	}
+	env := a.environ(chosen)
 	if l.Spec.EtcdExternal() && !insideLab(l.Spec) {
 		path, err := a.bundled("etcdctl")
 		if err != nil {
@@ -193,19 +198,19 @@ func (a *app) etcdctl(l *lab.Lab, args []string) error {
 	return host.ExecInNetwork(pid, path, append([]string{"etcdctl"}, args...), env)
 }
 
-// bestFirst are the endpoints of all members, in the order of byWorth as far as look tells of them.
-func (a *app) bestFirst(l *lab.Lab, look func(context.Context) (lab.Status, error)) []string {
+// bestFirst are the endpoints of all members, in the order of byWorth as far as look tells of them, and the first machine by that.
+func (a *app) bestFirst(l *lab.Lab, look func(context.Context) (lab.Status, error)) ([]string, lab.MachineStatus) {
 	endpoints := component.ClientURLs(l.Nodes())
 	status, err := look(a.context)
-	if err != nil {
-		return endpoints // whoever needs the lab to run says so
+	if err != nil || len(status.Machines) == 0 {
+		return endpoints, lab.MachineStatus{} // whoever needs the lab to run says so
 	}
 	rank := map[string]int{}
 	for i, m := range slices.SortedStableFunc(slices.Values(status.Machines), byWorth) {
 		rank[component.ClientURL(cluster.Node{Address: m.Address})] = i
 	}
 	slices.SortStableFunc(endpoints, func(a, b string) int { return cmp.Compare(rank[a], rank[b]) })
-	return endpoints
+	return endpoints, slices.MinFunc(status.Machines, byWorth)
 }
 
 // byWorth puts the machine first whose member of etcd has the best data. Where only the first is asked, another
@@ -216,31 +221,44 @@ func byWorth(a, b lab.MachineStatus) int {
 	return cmp.Or(cmp.Compare(doubtA, doubtB), cmp.Compare(appliedB, appliedA))
 }
 
-// worth is how much speaks against a machine's member, and the last entry that it has applied.
-func worth(m lab.MachineStatus) (doubt int, applied uint64) {
-	const (
-		follows = iota
-		leaderless
-		unknown
-		corrupt
-		down
-		off
-	)
+// doubt is how much speaks against the data of a machine's member.
+type doubt int
+
+const (
+	memberFollows doubt = iota
+	memberLeaderless
+	memberUnknown
+	memberCorrupt
+	memberDown
+	memberOff
+)
+
+// flaw is what is known to be wrong with a snapshot of that machine's member, if it gives one.
+func flaw(m lab.MachineStatus) string {
+	d, _ := worth(m)
+	return map[doubt]string{
+		memberLeaderless: "which has no leader and may lack the latest writes",
+		memberCorrupt:    "whose data is damaged: keep your older snapshots",
+	}[d]
+}
+
+// worth is the doubt about a machine's member, and the last entry that it has applied.
+func worth(m lab.MachineStatus) (d doubt, applied uint64) {
 	if m.Power != lab.PowerOn {
-		return off, 0
+		return memberOff, 0
 	}
 	if m.Agent == nil || m.Agent.Etcd == nil {
-		return unknown, 0
+		return memberUnknown, 0
 	}
 	switch e := m.Agent.Etcd; {
 	case e.Error != "":
-		return down, 0
+		return memberDown, 0
 	case slices.Contains(e.Alarms, cluster.EtcdAlarm{Member: e.ID, Kind: alarmCorrupt}):
-		return corrupt, e.AppliedIndex
+		return memberCorrupt, e.AppliedIndex
 	case e.Leader == "":
-		return leaderless, e.AppliedIndex
+		return memberLeaderless, e.AppliedIndex
 	default:
-		return follows, e.AppliedIndex
+		return memberFollows, e.AppliedIndex
 	}
 }
 

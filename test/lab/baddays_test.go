@@ -43,7 +43,16 @@ func TestTwoOfThreeServersOff(t *testing.T) {
 		}
 		return nil
 	})
-	l.run(t, "etcdctl", "snapshot", "save", filepath.Join(t.TempDir(), "etcd.snapshot")) // of the one that is on
+	eventually(t, 20*time.Second, func() error { // it may believe in its leader for a moment
+		r := try(t, "-c", l.name, "etcdctl", "snapshot", "save", filepath.Join(t.TempDir(), "etcd.snapshot"))
+		if r.code != 0 {
+			t.Fatalf("no snapshot of the one that is on: %s", r.talk)
+		}
+		if !strings.Contains(r.talk, "cp3, which has no leader") {
+			return fmt.Errorf("no warning: %s", r.talk)
+		}
+		return nil
+	})
 	// After 7 s while etcd still believes in its leader; then kube-apiserver asks again until its own limit of 34 s.
 	const refused = 45 * time.Second
 	begin := time.Now()
