@@ -89,7 +89,7 @@ func (r Rules) adopt(selections []selection, before Rules) {
 			}
 			one, had := before.sets[name]
 			if !had || come.touches(g) || gone.touches(g) {
-				one = g.set(r.census, r.family)
+				one = g.set(r.census, r.family, make([]string, 0, len(one.elements)+1))
 			}
 			r.sets[name] = one
 		}

@@ -87,7 +87,8 @@ func (c census) touches(g group) bool {
 type group interface {
 	name() string // of its set
 	has(p *located, in census) bool
-	set(of census, f Family) set
+	// set appends its elements to an empty slice, which may have room for them.
+	set(of census, f Family, elements []string) set
 }
 
 // selected are the pods that a peer means, on all machines.
@@ -133,8 +134,7 @@ func (s selected) has(p *located, in census) bool {
 	return known && s.around.hold(labels) && s.pods.hold(p.Labels)
 }
 
-func (s selected) set(of census, f Family) set {
-	var elements []string
+func (s selected) set(of census, f Family, elements []string) set {
 	for _, p := range of.candidates(s.pods) {
 		if s.has(p, of) {
 			elements = append(elements, p.address)
@@ -158,8 +158,7 @@ func (n namedPort) is(p NamedPort) bool {
 
 func (n namedPort) has(p *located, _ census) bool { return slices.ContainsFunc(p.Ports, n.is) }
 
-func (n namedPort) set(of census, f Family) set {
-	var elements []string
+func (n namedPort) set(of census, f Family, elements []string) set {
 	for _, pod := range of.pods {
 		for _, p := range pod.Ports {
 			if n.is(p) {
