@@ -227,6 +227,19 @@ func TestByWorth(t *testing.T) {
 	}
 }
 
+// TestBestFirst: a worker, of whose member nothing is known since it has none, is no better than a damaged one.
+func TestBestFirst(t *testing.T) {
+	damaged := cluster.EtcdStatus{ID: "b", Alarms: []cluster.EtcdAlarm{{Member: "b", Kind: "CORRUPT"}}}
+	sorted, best := bestFirst([]string{"https://198.18.0.11:2379", "https://198.18.0.12:2379"}, []lab.MachineStatus{
+		{Name: "cp1", Address: "198.18.0.11", Power: lab.PowerOff},
+		{Name: "cp2", Address: "198.18.0.12", Power: lab.PowerOn, Agent: &cluster.NodeStatus{Etcd: &damaged}},
+		{Name: "w1", Address: "198.18.0.21", Power: lab.PowerOn, Agent: &cluster.NodeStatus{}},
+	})
+	if len(sorted) != 2 || sorted[0] != "https://198.18.0.12:2379" || best.Name != "cp2" {
+		t.Errorf("the best is %s, of %v", best.Name, sorted)
+	}
+}
+
 func TestTakeNode(t *testing.T) {
 	for _, tc := range []struct {
 		args []string

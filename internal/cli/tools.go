@@ -2,7 +2,6 @@ package cli
 
 import (
 	"cmp"
-	"context"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -174,7 +173,8 @@ func (a *app) etcdctl(l *lab.Lab, args []string) error {
 	if isSnapshot(args) {
 		look = l.Status
 	}
-	endpoints, best := a.bestFirst(l, look)
+	status, _ := look(a.context) // whoever needs the lab to run says so
+	endpoints, best := bestFirst(component.ClientURLs(l.Nodes()), status.Machines)
 	chosen := etcdctlEnv(args, endpoints, keys)
 	if _, ours := chosen["ETCDCTL_ENDPOINTS"]; ours && isSnapshot(args) && flaw(best) != "" {
 		a.talk("warning: the best member that answers is %s, %s\n  see: kuorum status\n", best.Name, flaw(best))
@@ -198,19 +198,17 @@ func (a *app) etcdctl(l *lab.Lab, args []string) error {
 	return host.ExecInNetwork(pid, path, append([]string{"etcdctl"}, args...), env)
 }
 
-// bestFirst are the endpoints of all members, in the order of byWorth as far as look tells of them, and the first machine by that.
-func (a *app) bestFirst(l *lab.Lab, look func(context.Context) (lab.Status, error)) ([]string, lab.MachineStatus) {
-	endpoints := component.ClientURLs(l.Nodes())
-	status, err := look(a.context)
-	if err != nil || len(status.Machines) == 0 {
-		return endpoints, lab.MachineStatus{} // whoever needs the lab to run says so
+// bestFirst sorts the endpoints of members by byWorth, as far as machines tell of them, and returns the machine of the first.
+func bestFirst(endpoints []string, machines []lab.MachineStatus) (sorted []string, best lab.MachineStatus) {
+	at := map[string]lab.MachineStatus{}
+	for _, m := range machines {
+		at[component.ClientURL(cluster.Node{Address: m.Address})] = m
 	}
-	rank := map[string]int{}
-	for i, m := range slices.SortedStableFunc(slices.Values(status.Machines), byWorth) {
-		rank[component.ClientURL(cluster.Node{Address: m.Address})] = i
+	sorted = slices.SortedStableFunc(slices.Values(endpoints), func(a, b string) int { return byWorth(at[a], at[b]) })
+	if len(sorted) > 0 {
+		best = at[sorted[0]]
 	}
-	slices.SortStableFunc(endpoints, func(a, b string) int { return cmp.Compare(rank[a], rank[b]) })
-	return endpoints, slices.MinFunc(status.Machines, byWorth)
+	return sorted, best
 }
 
 // byWorth puts the machine first whose member of etcd has the best data. Where only the first is asked, another
