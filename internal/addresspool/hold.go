@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"net/http"
 	"net/netip"
 	"os"
 	"slices"
@@ -21,9 +20,6 @@ const (
 	// interval makes a dead node's addresses be elsewhere within two seconds.
 	interval = 500 * time.Millisecond
 	look     = time.Second
-	// stale is how long what leads packets to Services may not answer before another node is better: its
-	// rules go on without it, and a move breaks the connections that there are.
-	stale = 10 * time.Second
 	// guardEvery is how often the guard is loaded again: somebody may have removed it.
 	guardEvery = 5 * time.Second
 )
@@ -41,6 +37,8 @@ type Place struct {
 	// Health are URLs that answer 200 while this node leads packets to Services, and their
 	// answers back.
 	Health []string `json:"health"`
+	// API are URLs that answer 200 while this node reaches the API, and so hears where pods are.
+	API []string `json:"api"`
 }
 
 // ReadPlace reads the JSON of a Place, and fails if that is not complete.
@@ -103,14 +101,34 @@ func (p Place) takePart(ctx context.Context, repeaters vrrp.Repeaters, log *slog
 	if err != nil {
 		return errors.Join(err, wire.Close())
 	}
-	runner.SetImpaired(true)
+	p.standAs(unfit, runner)
 	ctx, cancel := context.WithCancel(ctx)
 	var watching sync.WaitGroup
 	defer watching.Wait()
 	defer cancel()
-	watching.Go(func() { watch(ctx, p.healthy, runner.SetImpaired) })
+	watching.Go(func() { p.keepRank(ctx, runner, log) })
 	watching.Go(func() { keepGuard(ctx, log, loadGuard) })
 	return runner.Run(ctx)
+}
+
+// keepRank has the router take part as this node's fitness has it, until ctx ends.
+func (p Place) keepRank(ctx context.Context, runner *vrrp.Runner, log *slog.Logger) {
+	see := func() sight {
+		s := sight{healthy: allAnswer(ctx, p.Health), hasAPI: allAnswer(ctx, p.API)}
+		router := runner.Status()
+		s.holds, s.needed = router.State == vrrp.Active, router.ActivePriority == unfitPriority
+		return s
+	}
+	watch(ctx, see, func(f fitness) {
+		p.standAs(f, runner)
+		log.InfoContext(ctx, "addresses of Services", "this_node", f)
+	})
+}
+
+func (p Place) standAs(f fitness, runner *vrrp.Runner) {
+	priority, impaired := f.rank(p.Priority)
+	runner.SetImpaired(impaired)
+	_ = runner.SetPeers(nil, priority) // it is valid if p's own is
 }
 
 // keepGuard loads the guard again and again until ctx ends.
@@ -126,34 +144,6 @@ func keepGuard(ctx context.Context, log *slog.Logger, load func(context.Context)
 		}
 		failed = err != nil
 	}
-}
-
-// watch tells again and again whether this node should leave the addresses to others.
-func watch(ctx context.Context, healthy func(context.Context) bool, tell func(impaired bool)) {
-	for last := (time.Time{}); ctx.Err() == nil; pause(ctx, look) {
-		if healthy(ctx) {
-			last = time.Now()
-		}
-		tell(time.Since(last) >= stale)
-	}
-}
-
-func (p Place) healthy(ctx context.Context) bool {
-	return !slices.ContainsFunc(p.Health, func(url string) bool { return !answers(ctx, url) })
-}
-
-func answers(ctx context.Context, url string) bool {
-	limited, cancel := context.WithTimeout(ctx, look)
-	defer cancel()
-	req, err := http.NewRequestWithContext(limited, http.MethodGet, url, nil)
-	if err != nil {
-		return false
-	}
-	resp, err := http.DefaultClient.Do(req)
-	if err != nil {
-		return false
-	}
-	return resp.Body.Close() == nil && resp.StatusCode == http.StatusOK
 }
 
 // holder puts all addresses on the router's link. Only what differs is asked of the kernel: it is done each

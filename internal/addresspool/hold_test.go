@@ -10,8 +10,6 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
-
-	"github.com/google/go-cmp/cmp"
 )
 
 func TestReadPlace(t *testing.T) {
@@ -36,28 +34,6 @@ func TestReadPlace(t *testing.T) {
 	if _, err := ReadPlace(filepath.Join(t.TempDir(), "missing")); err == nil {
 		t.Error("a file that is not there is read")
 	}
-}
-
-// TestWatch: a node holds the addresses first of all others only once it leads packets to Services, and a
-// restart of what does that moves nothing.
-func TestWatch(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-		defer cancel()
-		start := time.Now()
-		second := func() int { return int(time.Since(start).Seconds()) }
-		well := func(context.Context) bool { return second() >= 3 && second() < 10 || second() >= 15 && second() < 30 }
-		var told []int // when it changed
-		was := false
-		watch(ctx, well, func(impaired bool) {
-			if impaired != was {
-				told, was = append(told, second()), impaired
-			}
-		})
-		if diff := cmp.Diff([]int{0, 3, 39}, told); diff != "" {
-			t.Errorf("(-want +got):\n%s", diff)
-		}
-	})
 }
 
 // TestGuardIsKept: the guard is there again soon after somebody has removed it, and a kernel that does not take it is

@@ -147,18 +147,27 @@ conntrack: {maxPerCore: 0, min: 0, tcpEstablishedTimeout: 0s, tcpCloseWaitTimeou
 			}
 		})
 		testnet.Start(t, kubeProxy)
-		place, err := json.Marshal(Place{
-			Own: netip.MustParseAddr(own), Addresses: s.all, ID: 52, Priority: uint8(150 + i), Health: []string{"http://" + own + ":10256/livez"},
-		})
-		if err != nil {
-			t.Fatal(err)
-		}
-		hold := m.Role("hold", write("place.json", string(place)))
-		hold.Stderr = t.Output()
-		testnet.Start(t, hold)
-		s.nodes, s.holding = append(s.nodes, m), append(s.holding, hold)
+		s.join(m, Place{Own: netip.MustParseAddr(own), Priority: uint8(150 + i), Health: []string{"http://" + own + ":10256/livez"}})
 	}
 	return s
+}
+
+// join has a machine hold the site's addresses in its turn.
+func (s *site) join(m *testnet.Machine, place Place) {
+	s.t.Helper()
+	place.Addresses, place.ID = s.all, 52
+	path := filepath.Join(s.t.TempDir(), "place.json")
+	text, err := json.Marshal(place)
+	if err == nil {
+		err = os.WriteFile(path, text, 0o600)
+	}
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	hold := m.Role("hold", path)
+	hold.Stderr = s.t.Output()
+	testnet.Start(s.t, hold)
+	s.nodes, s.holding = append(s.nodes, m), append(s.holding, hold)
 }
 
 // holders are the nodes that have all addresses.
@@ -261,5 +270,19 @@ func TestRealHolders(t *testing.T) {
 	s.answers(3*time.Second, "when its node had stopped")
 	if rules := s.nodes[second].Run("nft", "list", "tables"); strings.Contains(rules, table) {
 		t.Errorf("a node that has stopped has the rules still: %s", rules)
+	}
+}
+
+// TestRealHolderWithoutRules: it gives way to a node that has some, also while neither has the API.
+func TestRealHolderWithoutRules(t *testing.T) {
+	sw, nowhere := testnet.New(t), []string{"http://127.0.0.1:1"}
+	s := &site{t: t, all: []netip.Addr{netip.MustParseAddr("10.77.0.100")}}
+	s.join(sw.Machine("without", "10.77.0.11/24"), Place{Own: netip.MustParseAddr("10.77.0.11"), Priority: 200, Health: nowhere, API: nowhere})
+	s.holder()
+	s.join(sw.Machine("with", "10.77.0.12/24"), Place{Own: netip.MustParseAddr("10.77.0.12"), Priority: 101, API: nowhere})
+	for begin := time.Now(); s.holder() == 0; pause(t.Context(), 20*time.Millisecond) {
+		if time.Since(begin) > 15*time.Second {
+			t.Fatal("the node without rules keeps the addresses")
+		}
 	}
 }

@@ -79,8 +79,8 @@ func serviceAddresses(m Machine) (args []string, files []File) {
 		health = append(health, fmt.Sprintf("%q", flannelHealth()))
 	}
 	const name = "services.json"
-	data := fmt.Appendf(nil, `{"own": %q, "addresses": [%s], "id": %d, "priority": %d, "health": [%s]}`+"\n",
-		m.Node.Address, strings.Join(addresses, ", "), l.ID, servicePriority(m.Node), strings.Join(health, ", "))
+	data := fmt.Appendf(nil, `{"own": %q, "addresses": [%s], "id": %d, "priority": %d, "health": [%s], "api": [%q]}`+"\n",
+		m.Node.Address, strings.Join(addresses, ", "), l.ID, servicePriority(m.Node), strings.Join(health, ", "), endpointHealth)
 	return []string{"--services", component(name)}, []File{config(name, data)}
 }
 

@@ -76,12 +76,13 @@ func TestLoadBalancerServices(t *testing.T) {
 		defer l.on(t, holder, "pkill", "-CONT", "-f", "kuorum agent")
 		answers(5*time.Second, "without an agent")
 	}()
+	l.cutHolderFromAPI(t, web)
 	l.removeHolder(t, web)
 	answers(10*time.Second, "without a worker that was removed")
 }
 
-// removeHolder removes a worker that has an address, which it must have given up by the time that is done.
-func (l *lab) removeHolder(t *testing.T, address string) {
+// workerWith sees to it that a worker has an address, and names that.
+func (l *lab) workerWith(t *testing.T, address string) string {
 	t.Helper()
 	nodes := []string{"cp1", "w1", "w2"}
 	if l.holderOf(t, address, nodes) == "cp1" {
@@ -90,7 +91,30 @@ func (l *lab) removeHolder(t *testing.T, address string) {
 		l.run(t, "lab", "start", "cp1")
 		l.awaitReady(t)
 	}
-	holder := l.holderOf(t, address, nodes)
+	return l.holderOf(t, address, nodes)
+}
+
+// cutHolderFromAPI has a worker that holds an address hear nothing of pods any more. It must give that up, well as it is otherwise.
+func (l *lab) cutHolderFromAPI(t *testing.T, address string) {
+	t.Helper()
+	holder := l.workerWith(t, address)
+	l.run(t, "fault", "cut", holder+"|cp1", "--port", "6444")
+	start := time.Now()
+	eventually(t, 40*time.Second, func() error {
+		if strings.Contains(l.on(t, holder, "ip", "-o", "address"), " "+address+"/") {
+			return fmt.Errorf("%s alone has lost the API, and still has %s", holder, address)
+		}
+		return nil
+	})
+	t.Logf("without the API %s has given the address up after %v", holder, time.Since(start).Round(time.Millisecond))
+	l.run(t, "fault", "heal", "--all")
+	l.awaitReady(t)
+}
+
+// removeHolder removes a worker that has an address, which it must have given up by the time that is done.
+func (l *lab) removeHolder(t *testing.T, address string) {
+	t.Helper()
+	holder := l.workerWith(t, address)
 	l.run(t, "node", "remove", holder)
 	if has := l.on(t, holder, "ip", "-o", "address"); strings.Contains(has, " "+address+"/") {
 		t.Errorf("%s was removed, and still has\n%s", holder, has)

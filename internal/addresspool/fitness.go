@@ -1,0 +1,104 @@
+package addresspool
+
+import (
+	"context"
+	"net/http"
+	"slices"
+	"time"
+
+	"kuorum/internal/vrrp"
+)
+
+// stale is how long a holder may be without what leads packets to Services, or without the API, before another
+// node is better: its rules go on without them, and a move breaks the connections that there are.
+const stale = 10 * time.Second
+
+// fitness is how well a node would serve the addresses, in the words of its log.
+type fitness string
+
+const (
+	unfit    fitness = "kube-proxy or the pod network does not answer"
+	outdated fitness = "its rules may be out of date: it has been without the API"
+	fit      fitness = "may hold them"
+)
+
+// unfitPriority is what an unfit router advertises, and no other: the least, impaired.
+const unfitPriority = 1
+
+// rank is how a router of that priority takes part. All that are not fit are impaired; when they must agree on a
+// holder, old rules are better than none.
+func (f fitness) rank(own uint8) (priority uint8, impaired bool) {
+	switch f {
+	case fit:
+		return own, false
+	case outdated:
+		return max(own, vrrp.MinPriority+1), true
+	default:
+		return vrrp.MinPriority, true
+	}
+}
+
+// sight is what a node finds at one look.
+type sight struct {
+	healthy bool // see Place.Health
+	hasAPI  bool
+	holds   bool // the addresses
+	needed  bool // their holder is unfit: any rules are better
+}
+
+// checkups are when a node was last found healthy, with the API, and without it.
+type checkups struct{ healthy, withAPI, withoutAPI time.Time }
+
+// judge notes s. A holder is the last to be outdated and the first to be fit again, so an API that fails for all
+// moves nothing, although nodes learn of it some moments apart.
+func (c *checkups) judge(now time.Time, s sight) fitness {
+	if s.healthy {
+		c.healthy = now
+	}
+	if s.hasAPI {
+		c.withAPI = now
+	} else {
+		c.withoutAPI = now
+	}
+	recent := func(at time.Time) bool { return now.Sub(at) < stale }
+	switch {
+	case !recent(c.healthy):
+		return unfit
+	case s.holds && !recent(c.withAPI), !s.holds && !s.needed && recent(c.withoutAPI):
+		return outdated
+	}
+	return fit
+}
+
+// watch tells each change of a node that is unfit at first, until ctx ends.
+func watch(ctx context.Context, see func() sight, tell func(fitness)) {
+	var c checkups
+	for was := unfit; ; pause(ctx, look) {
+		s := see()
+		if ctx.Err() != nil {
+			return
+		}
+		if is := c.judge(time.Now(), s); is != was {
+			tell(is)
+			was = is
+		}
+	}
+}
+
+func allAnswer(ctx context.Context, urls []string) bool {
+	return !slices.ContainsFunc(urls, func(url string) bool { return !answers(ctx, url) })
+}
+
+func answers(ctx context.Context, url string) bool {
+	limited, cancel := context.WithTimeout(ctx, look)
+	defer cancel()
+	req, err := http.NewRequestWithContext(limited, http.MethodGet, url, nil)
+	if err != nil {
+		return false
+	}
+	resp, err := http.DefaultClient.Do(req)
+	if err != nil {
+		return false
+	}
+	return resp.Body.Close() == nil && resp.StatusCode == http.StatusOK
+}
