@@ -29,7 +29,7 @@ func (a *app) etcdRebuild() *cobra.Command {
 		Long: `For a server or etcd node whose etcd has lost its data, or whose data differs from the others'. Its member is removed, and a new
 one joins as a learner, gets all data from the leader and then its vote. The old data is moved to /var/lib/kuorum/left on
 the node, whose components stop for some seconds; its pods go on. All other voters must be well,
-no other member may be new, and the database not full. A healthy member is not replaced while another is damaged.`,
+no other member may be new or being rebuilt, and the database not full. A healthy member is not replaced while another is damaged.`,
 		Example: `  kuorum etcd rebuild cp3
   kuorum etcd rebuild cp3 --dry-run`,
 		Args:              cobra.ExactArgs(1),

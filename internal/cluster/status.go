@@ -37,6 +37,8 @@ type NodeStatus struct {
 	// Stale names components that run as an earlier cluster.yaml had them: they
 	// are restarted in the node's turn.
 	Stale []string `json:"stale,omitempty"`
+	// Rebuilding tells that the node has the order to replace its member of etcd, and has not started the new one yet.
+	Rebuilding bool `json:"rebuilding,omitempty"`
 	// Lost is the address that the node has in cluster.yaml and not on its
 	// machine, which has Addresses. Nothing of the node is started then.
 	Lost      string   `json:"lost,omitempty"`

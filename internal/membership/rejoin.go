@@ -12,6 +12,7 @@ import (
 	"slices"
 	"time"
 
+	"kuorum/internal/advise"
 	"kuorum/internal/agent"
 	"kuorum/internal/cluster"
 	"kuorum/internal/component"
@@ -31,8 +32,8 @@ const (
 // data it has lost or cannot trust: the old one is removed, a learner is added,
 // and the node's agent takes it from there as after a join. The quorum is
 // guarded as for a removal. It works while the alarm CORRUPT of that member
-// stops all writes. One call waits for the other: two that both find all voters well would leave one of three. Calls
-// at two servers know nothing of each other.
+// stops all writes. Two calls that both find all voters well would leave one of three: at one server the second
+// waits, and at two see oneAtATime.
 func (s *Service) Rejoin(ctx context.Context, r RejoinRequest) (component.InitialCluster, error) {
 	s.rejoining.Lock()
 	defer s.rejoining.Unlock()
@@ -68,7 +69,56 @@ func (s *Service) MayRejoin(ctx context.Context, r RejoinRequest) (cluster.Node,
 	if err != nil {
 		return cluster.Node{}, err
 	}
+	// Before the look at the members: a node says that it rebuilds until its learner is among them.
+	if err := s.oneAtATime(ctx, disk.Spec, node); err != nil {
+		return cluster.Node{}, err
+	}
 	return node, s.mayReplace(ctx, node, sums)
+}
+
+// oneAtATime refuses while another node may have an order to rebuild. Each notes its own before it asks a server, so of two
+// at least one is refused, and that takes no lock in etcd, which an alarm would forbid. Members that are down for some seconds, or
+// damaged, are let through: they have nothing to lose, and two of them would be in each other's way for ever.
+func (s *Service) oneAtATime(ctx context.Context, spec *cluster.Spec, node cluster.Node) error {
+	var refusal error
+	well := false // at any of the looks
+	look := func(ctx context.Context) ([]cluster.Voter, error) {
+		reports := s.etcdReports(ctx, spec)
+		voters := advise.Voters(spec, reports)
+		refusal, well = noOtherRebuilds(spec, node, reports), well || isWell(node, voters, reports)
+		return voters, nil
+	}
+	if _, err := agent.Settled(ctx, look, func([]cluster.Voter) bool { return refusal == nil }); err != nil || !well {
+		return err
+	}
+	return refusal
+}
+
+func noOtherRebuilds(spec *cluster.Spec, node cluster.Node, reports []cluster.NodeReport) error {
+	for _, r := range reports {
+		switch other, _ := spec.Node(r.Name); {
+		case r.Name == node.Name || !spec.HasMember(other):
+		case r.Status == nil:
+			return notReplaced(node, "the agent of "+r.Name+" does not say whether it rebuilds too, and it is one at a time",
+				"bring it back (kuorum status), or remove it: kuorum node remove "+r.Name)
+		case r.Status.Rebuilding:
+			return notReplaced(node, r.Name+" has been told to rebuild too, and it is one at a time", "kuorum etcd status, and again when all vote")
+		}
+	}
+	return nil
+}
+
+// isWell tells whether the node's member votes, and knows of no alarm that may be about its own data.
+func isWell(node cluster.Node, voters []cluster.Voter, reports []cluster.NodeReport) bool {
+	suspect := slices.ContainsFunc(reports, func(r cluster.NodeReport) bool {
+		return r.Name == node.Name && r.Status != nil && r.Status.Etcd != nil &&
+			(damaged(r.Status.Etcd.ID, r.Status.Etcd.Alarms) || damaged(someMember, r.Status.Etcd.Alarms))
+	})
+	return !suspect && slices.ContainsFunc(voters, func(v cluster.Voter) bool { return v.Name == node.Name && v.Healthy })
+}
+
+func damaged(id string, alarms []cluster.EtcdAlarm) bool {
+	return slices.ContainsFunc(alarms, func(a cluster.EtcdAlarm) bool { return a.Kind == alarmCorrupt && a.Member == id })
 }
 
 func (s *Service) mayReplace(ctx context.Context, node cluster.Node, sums Removed) error {
@@ -102,15 +152,13 @@ func replaceable(node cluster.Node, sums Removed, members []cluster.EtcdMember, 
 // Where etcd does not know which one is damaged, a new member might take the wrong data and make them a majority's, unless there is just
 // one other: who gives the order has chosen that.
 func mendsDamage(node cluster.Node, sums Removed, members []cluster.EtcdMember, alarms []cluster.EtcdAlarm) error {
-	damaged := func(m cluster.EtcdMember) bool {
-		return slices.ContainsFunc(alarms, func(a cluster.EtcdAlarm) bool { return a.Kind == alarmCorrupt && a.Member == m.ID })
-	}
+	named := func(m cluster.EtcdMember) bool { return damaged(m.ID, alarms) }
 	others := slices.DeleteFunc(slices.Clone(members), func(m cluster.EtcdMember) bool { return belongs(m, node) })
-	if damaged(cluster.EtcdMember{ID: someMember}) && len(others) > 1 {
+	if damaged(someMember, alarms) && len(others) > 1 {
 		return notReplaced(node, "etcd's members have different data, and which is wrong is not known", "docs/findings.md, etcd-corrupt, has the steps")
 	}
-	well := sums.After.Healthy < sums.Before.Healthy && !slices.ContainsFunc(members, func(m cluster.EtcdMember) bool { return belongs(m, node) && damaged(m) })
-	if at := slices.IndexFunc(others, damaged); at >= 0 && well {
+	well := sums.After.Healthy < sums.Before.Healthy && !slices.ContainsFunc(members, func(m cluster.EtcdMember) bool { return belongs(m, node) && named(m) })
+	if at := slices.IndexFunc(others, named); at >= 0 && well {
 		return notReplaced(node, "it is "+cmp.Or(others[at].Name, others[at].ID)+" that is damaged: until that is mended no new member is added", "kuorum etcd status says how")
 	}
 	return nil
@@ -203,7 +251,7 @@ func NoteRejoin(dir string) error { return host.WriteFile(filepath.Join(dir, rej
 // ForgetRejoin is for an order that was refused before anything has changed.
 func ForgetRejoin(dir string) error { return host.RemoveFile(filepath.Join(dir, rejoinFile)) }
 
-// Rejoins tells whether the node's member was being replaced when its agent ended.
+// Rejoins tells whether the node's member is being replaced, by this agent or by one that has ended.
 func Rejoins(dir string) bool {
 	_, err := os.Stat(filepath.Join(dir, rejoinFile))
 	return err == nil

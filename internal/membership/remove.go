@@ -325,12 +325,16 @@ func (s *Service) guard(ctx context.Context, spec *cluster.Spec, node cluster.No
 	return sums, cluster.GuardQuorum("remove "+node.Name, sums.Before, sums.After)
 }
 
-// voters asks how etcd's are. Only nodes that may have a member, or use one, know that: there may be thousands of others.
+// voters asks how etcd's are.
 func (s *Service) voters(spec *cluster.Spec) func(context.Context) ([]cluster.Voter, error) {
-	nodes := slices.DeleteFunc(slices.Clone(spec.Spec.Nodes), func(n cluster.Node) bool { return !n.Role.MayVote() })
 	return func(ctx context.Context) ([]cluster.Voter, error) {
-		return advise.Voters(spec, s.Agents.Reports(ctx, nodes)), nil
+		return advise.Voters(spec, s.etcdReports(ctx, spec)), nil
 	}
+}
+
+// etcdReports are those of the nodes that may have a member, or use one: there may be thousands of others.
+func (s *Service) etcdReports(ctx context.Context, spec *cluster.Spec) []cluster.NodeReport {
+	return s.Agents.Reports(ctx, slices.DeleteFunc(slices.Clone(spec.Spec.Nodes), func(n cluster.Node) bool { return !n.Role.MayVote() }))
 }
 
 // removeMember takes a node's members off etcd's list.

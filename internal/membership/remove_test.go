@@ -191,6 +191,49 @@ func TestOneRebuildAtATime(t *testing.T) {
 	}
 }
 
+// TestRebuildsAtTwoServers: the server that cp2 asks knows nothing of the one that cp3 may have asked.
+func TestRebuildsAtTwoServers(t *testing.T) {
+	t.Parallel()
+	for name, tc := range map[string]struct {
+		voters                       int // of three; the last has no agent if it is none
+		ordered, down, damaged, want string
+	}{
+		"cp2 alone":              {voters: 3, ordered: "cp2"},
+		"cp3 too":                {voters: 3, ordered: "cp2 cp3", want: "cp3 has been told to rebuild too"},
+		"cp3 has ended half way": {voters: 2, ordered: "cp2", want: "cp3 does not say whether it rebuilds"},
+		"cp2 is down":            {voters: 3, ordered: "cp2 cp3", down: "cp2"},
+		"cp2 is damaged":         {voters: 3, ordered: "cp2 cp3", damaged: "cp2"},
+		"one of two is damaged":  {voters: 2, ordered: "cp2", damaged: someMember},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			w := newWorld(t, 3)
+			must(t, Disk{Spec: w.spec, Name: "cp1"}.Write(w.service.Dir))
+			voters, all := w.spec.Servers()[:tc.voters], cluster.EtcdStatus{Leader: "cp1"}
+			for _, n := range voters {
+				all.Members = append(all.Members, cluster.EtcdMember{ID: n.Name, Name: n.Name, PeerURLs: []string{peerURL(n)}})
+			}
+			for id := range strings.FieldsSeq(tc.damaged) {
+				all.Alarms = append(all.Alarms, cluster.EtcdAlarm{Member: id, Kind: alarmCorrupt})
+			}
+			for _, n := range voters {
+				member := all
+				if member.ID = n.Name; n.Name == tc.down {
+					member = cluster.EtcdStatus{Error: "connection refused"}
+				}
+				w.lives(t, n.Name, func(context.Context) cluster.NodeStatus {
+					return cluster.NodeStatus{Name: n.Name, Role: n.Role, Etcd: &member, Rebuilding: strings.Contains(tc.ordered, n.Name), Time: time.Now()}
+				})
+			}
+			if _, err := w.service.Rejoin(within(t), RejoinRequest{Name: "cp2"}); tc.want == "" {
+				must(t, err)
+			} else {
+				wants(t, err, cluster.ExitRefused, tc.want)
+			}
+		})
+	}
+}
+
 // TestRebuildBesideAMissingVoter: two that need one must not send their operator from one to the other.
 func TestRebuildBesideAMissingVoter(t *testing.T) {
 	t.Parallel()

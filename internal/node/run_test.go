@@ -268,6 +268,10 @@ func TestRebuildWithoutAnswer(t *testing.T) {
 	if _, err := r.agent.rebuild(t.Context()); err == nil || !strings.Contains(err.Error(), "goes on asking") || !membership.Rejoins(r.agent.etc) {
 		t.Errorf("nobody will finish it, or nobody is told: %v", err)
 	}
+	r.agent.member.metrics = etcd.WatchMetrics("http://127.0.0.1:1")
+	if !r.agent.Status(t.Context()).Rebuilding {
+		t.Error("a server that another node asks cannot know of it")
+	}
 }
 
 // TestRebuildThatCannotBeginIsForgotten: else it would take the member when the cluster, and that with it, is well again.

@@ -22,6 +22,7 @@ import (
 	"kuorum/internal/keyring"
 	"kuorum/internal/lease"
 	"kuorum/internal/lull"
+	"kuorum/internal/membership"
 	"kuorum/internal/pki"
 	"kuorum/internal/supervise"
 )
@@ -40,7 +41,7 @@ func (a *Agent) Status(ctx context.Context) cluster.NodeStatus {
 	defer cancel()
 	s := cluster.NodeStatus{
 		Name: a.machine.Node.Name, Role: a.machine.Node.Role, Version: a.options.Version,
-		Started: a.started.UTC(), Ready: true, Config: a.spec.Load().Digest(),
+		Started: a.started.UTC(), Ready: true, Config: a.spec.Load().Digest(), Rebuilding: membership.Rejoins(a.etc),
 		Disk: diskStatus(component.VarDir), Certificates: keyring.Certificates(component.EtcDir), TokenKeys: keyring.TokenKeys(component.EtcDir),
 	}
 	if a.place.astray {
