@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
@@ -71,7 +72,7 @@ func (a *app) logs(ctx context.Context, o logOptions) error {
 	} else if o.tail < 0 {
 		o.tail = 10
 	}
-	t := tailer{out: a.process.Out, places: map[string]place{}, prefix: len(files) > 1}
+	t := tailer{disk: machineDisk(l.Disk(o.node)), out: a.process.Out, places: map[string]place{}, prefix: len(files) > 1}
 	for _, name := range sortedKeys(files) {
 		if err := t.start(name, files[name], o.tail); err != nil {
 			return err
@@ -83,17 +84,23 @@ func (a *app) logs(ctx context.Context, o logOptions) error {
 	return t.follow(ctx, files)
 }
 
-// logFiles are a machine's logs by component; "console" is its init's.
+// machineDisk is a directory that no symbolic link leaves: a pod may have made one, and here it would lead to the host's files.
+type machineDisk string
+
+// Open implements fs.FS.
+func (d machineDisk) Open(name string) (fs.File, error) { return os.OpenInRoot(string(d), name) }
+
+// logFiles are the logs on a machine's disk by component; "console" is its init's.
 func logFiles(l *lab.Lab, node string) (map[string]string, error) {
-	files := map[string]string{"console": l.ConsoleLog(node)}
-	entries, err := os.ReadDir(l.LogDir(node))
+	files := map[string]string{"console": lab.ConsoleLog}
+	entries, err := fs.ReadDir(machineDisk(l.Disk(node)), lab.LogDir)
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
 		return nil, fmt.Errorf("cannot list the logs of %s: %w", node, err)
 	}
 	for _, e := range entries {
 		name, isLog := strings.CutSuffix(e.Name(), ".log")
-		if isLog && !strings.HasPrefix(name, "audit-") { // an older part of the API server's, which names it by its date
-			files[name] = filepath.Join(l.LogDir(node), e.Name())
+		if isLog && e.Type().IsRegular() && !strings.HasPrefix(name, "audit-") { // an older part of the API server's, which names it by its date
+			files[name] = filepath.Join(lab.LogDir, e.Name())
 		}
 	}
 	return files, nil
@@ -110,6 +117,7 @@ func sortedKeys[V any](m map[string]V) []string {
 
 // tailer prints files from some line on and goes on as they grow.
 type tailer struct {
+	disk   machineDisk
 	out    io.Writer
 	places map[string]place // by component
 	prefix bool
@@ -123,8 +131,8 @@ type place struct {
 
 // start prints the last lines of a log, all of them when lines is negative.
 func (t *tailer) start(name, path string, lines int) error {
-	_, last := lastPart(path)
-	data, err := os.ReadFile(path)
+	_, last := t.lastPart(path)
+	data, err := fs.ReadFile(t.disk, path)
 	t.places[name] = place{offset: int64(len(data)), older: last}
 	if errors.Is(err, os.ErrNotExist) {
 		return nil
@@ -132,11 +140,11 @@ func (t *tailer) start(name, path string, lines int) error {
 	if err != nil {
 		return fmt.Errorf("cannot read the log of %s: %w", name, err)
 	}
-	for _, part := range olderParts(path) {
+	for _, part := range t.olderParts(path) {
 		if lines >= 0 && bytes.Count(data, []byte("\n")) >= lines {
 			break
 		}
-		older, err := os.ReadFile(part)
+		older, err := fs.ReadFile(t.disk, part)
 		if err != nil {
 			break // it has just been removed, as the oldest
 		}
@@ -147,17 +155,17 @@ func (t *tailer) start(name, path string, lines int) error {
 
 // olderParts are what was rotated away of a log, the last first: NAME.log.1 and so on, or NAME-DATE.log, as API servers
 // call parts of their audit log.
-func olderParts(path string) []string {
-	parts, _ := filepath.Glob(path + ".[0-9]")
-	dated, _ := filepath.Glob(strings.TrimSuffix(path, ".log") + "-[0-9]*.log") // the patterns are right
+func (t *tailer) olderParts(path string) []string {
+	parts, _ := fs.Glob(t.disk, path+".[0-9]")
+	dated, _ := fs.Glob(t.disk, strings.TrimSuffix(path, ".log")+"-[0-9]*.log") // the patterns are right
 	slices.Reverse(dated)
 	return append(parts, dated...)
 }
 
 // lastPart is the first of olderParts, or nothing.
-func lastPart(path string) (string, os.FileInfo) {
-	for _, part := range olderParts(path) {
-		if info, err := os.Stat(part); err == nil {
+func (t *tailer) lastPart(path string) (string, os.FileInfo) {
+	for _, part := range t.olderParts(path) {
+		if info, err := fs.Stat(t.disk, part); err == nil {
 			return part, info
 		}
 	}
@@ -215,7 +223,7 @@ func (t *tailer) follow(ctx context.Context, files map[string]string) error {
 }
 
 func (t *tailer) grow(name, path string) error {
-	f, err := os.Open(path)
+	f, err := os.OpenInRoot(string(t.disk), path)
 	if err != nil {
 		return nil //nolint:nilerr // it does not exist yet, or no more
 	}
@@ -224,7 +232,7 @@ func (t *tailer) grow(name, path string) error {
 	if err != nil {
 		return fmt.Errorf("cannot read the log of %s: %w", name, err)
 	}
-	at, rest := t.places[name].after(path, info.Size())
+	at, rest := t.after(t.places[name], path, info.Size())
 	data, err := io.ReadAll(io.NewSectionReader(f, at.offset, info.Size()-at.offset))
 	if err != nil {
 		return fmt.Errorf("cannot read the log of %s: %w", name, err)
@@ -234,12 +242,12 @@ func (t *tailer) grow(name, path string) error {
 	return t.write(name, append(rest, data...))
 }
 
-// after is where to go on in a log that has that size now, and what was rotated away of it unseen. A new
+// after is where to go on from p in a log that has that size now, and what was rotated away of it unseen. A new
 // older part is a rotation once the log is shorter than that: it is emptied a moment after the copy is there.
-func (p place) after(path string, size int64) (place, []byte) {
-	part, last := lastPart(path)
+func (t *tailer) after(p place, path string, size int64) (place, []byte) {
+	part, last := t.lastPart(path)
 	if last != nil && (p.older == nil || !os.SameFile(p.older, last)) && size < last.Size() {
-		older, _ := os.ReadFile(part) // what is gone is gone
+		older, _ := fs.ReadFile(t.disk, part) // what is gone is gone
 		return place{older: last}, older[min(p.offset, int64(len(older))):]
 	}
 	if size < p.offset { // somebody has emptied it

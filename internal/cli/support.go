@@ -63,7 +63,7 @@ func (p patient) sources() []doctor.Source {
 func labSources(l *lab.Lab) []doctor.Source {
 	list := []doctor.Source{{Name: "lab", Root: l.Dir(), Files: []string{"cluster.yaml", "state.json", "lab.log"}}}
 	for _, n := range l.Nodes().Spec.Nodes {
-		list = append(list, doctor.Source{Name: "nodes/" + n.Name, Root: l.Disk(n.Name), Files: append(nodeFiles(), "console.log")})
+		list = append(list, doctor.Source{Name: "nodes/" + n.Name, Root: l.Disk(n.Name), Files: append(nodeFiles(), lab.ConsoleLog)})
 	}
 	return list
 }

@@ -333,15 +333,11 @@ func (l *Lab) Disk(node string) string { return l.machineDir(node) }
 // Dir is where the lab itself keeps its files.
 func (l *Lab) Dir() string { return l.dir }
 
-// LogDir is where a machine keeps its logs, readable while it is off.
-func (l *Lab) LogDir(node string) string {
-	return filepath.Join(l.machineDir(node), "var/log/kuorum")
-}
-
-// ConsoleLog is what a machine's init said.
-func (l *Lab) ConsoleLog(node string) string {
-	return filepath.Join(l.machineDir(node), "console.log")
-}
+// Where a machine's logs are on its Disk, also while it is off.
+const (
+	LogDir     = "var/log/kuorum" // of its components
+	ConsoleLog = "console.log"    // of its init
+)
 
 func (l *Lab) path(names ...string) string {
 	return filepath.Join(append([]string{l.dir}, names...)...)

@@ -388,7 +388,7 @@ func newMachine(l *Lab, node cluster.Node, hierarchies []host.Hierarchy) (*Machi
 		mtu:   l.Spec.Spec.Network.MTU,
 		group: host.NewCgroup(hierarchies, l.cgroupPath(node.Name)),
 		exe:   l.exe,
-		log:   filepath.Join(dir, "console.log"),
+		log:   filepath.Join(dir, ConsoleLog),
 		since: time.Now(),
 	}, nil
 }

@@ -80,7 +80,7 @@ func checkHost(ctx context.Context, root string, spec *cluster.Spec, l *Lab) err
 func (l *Lab) Need(spec *cluster.Spec) doctor.Need {
 	run := 0
 	for _, n := range spec.Spec.Nodes {
-		if _, err := os.Stat(l.ConsoleLog(n.Name)); err == nil {
+		if _, err := os.Stat(l.path("machines", n.Name, ConsoleLog)); err == nil {
 			run++
 		}
 	}

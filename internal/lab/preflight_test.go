@@ -45,7 +45,7 @@ func TestStoppedLabHasItsDisks(t *testing.T) {
 	if checkSpace(facts, l.Need(l.Spec)) == nil {
 		t.Error("a new lab is not refused")
 	}
-	if err := os.WriteFile(l.ConsoleLog("cp1"), nil, 0o600); err != nil {
+	if err := os.WriteFile(l.path("machines", "cp1", ConsoleLog), nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
 	if err := checkSpace(facts, l.Need(l.Spec)); err != nil {
