@@ -90,7 +90,12 @@ func eventually(tb testing.TB, what string, holds func() bool) {
 
 func listen(tb testing.TB) net.Listener {
 	tb.Helper()
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
+	return listenOn(tb, "127.0.0.1")
+}
+
+func listenOn(tb testing.TB, host string) net.Listener {
+	tb.Helper()
+	ln, err := net.Listen("tcp", net.JoinHostPort(host, "0"))
 	if err != nil {
 		tb.Fatal(err)
 	}

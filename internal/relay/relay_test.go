@@ -119,6 +119,18 @@ func TestOptions(t *testing.T) {
 	}
 }
 
+// TestIPv6 has one relay connect to another by it.
+func TestIPv6(t *testing.T) {
+	came := make(chan netip.Addr, 1)
+	far := startAt(t, listenOn(t, "::1"), serveTCP(t, echo), func(cfg *Config) {
+		cfg.Arrive = func(_ *Conn, from, _ netip.AddrPort) func() { came <- from.Addr(); return nil }
+	})
+	say(t, dialTCP(t, forwardTo(t, far.front)), "x")
+	if !t.Failed() && <-came != netip.IPv6Loopback() {
+		t.Error("the client is taken for another")
+	}
+}
+
 func TestSockaddr(t *testing.T) {
 	for _, text := range []string{"198.18.0.254:6443", "[fd00::1:2]:258"} {
 		if got := sockaddrOf(netip.MustParseAddrPort(text)).addrPort().String(); got != text {
