@@ -22,10 +22,12 @@ const (
 	// Patience is how long Clients.Wait waits for a change. Whoever asks again
 	// and again also finds out after that time that the asked is another one.
 	Patience = 10 * time.Second
-	// gathering is how long changes are gathered, and gatheringEach how much longer
+	// rest is the least time from a question to its answer, and restEach how much longer
 	// for each client: what is told is the whole list.
-	gathering     = 50 * time.Millisecond
-	gatheringEach = 20 * time.Microsecond
+	rest     = 10 * time.Millisecond
+	restEach = 20 * time.Microsecond
+	// gathering is how long the news that clients have gone waits for that of a new one.
+	gathering = 50 * time.Millisecond
 )
 
 // List is who was connected at a moment.
@@ -40,6 +42,7 @@ type List struct {
 type Clients struct {
 	mu      sync.Mutex
 	version uint64
+	arrival uint64 // the version that the last client has made
 	conns   map[*entry]struct{}
 	changed chan struct{} // closed at the next change
 }
@@ -62,6 +65,7 @@ func (c *Clients) Add(client netip.AddrPort, conn io.Closer) (remove func()) {
 	defer c.mu.Unlock()
 	c.conns[e] = struct{}{}
 	c.change()
+	c.arrival = c.version
 	return func() {
 		c.mu.Lock()
 		defer c.mu.Unlock()
@@ -110,35 +114,41 @@ func (c *Clients) all() []*entry {
 // Now returns whose the connections are.
 func (c *Clients) Now() []netip.AddrPort { return c.list().Clients }
 
-// Wait returns who is connected. It waits until that is another version than since,
-// for Patience at most, and then a little longer, so that many changes are one answer.
-// When ctx ends it returns at once.
+// Wait returns who is connected. It waits until that is another version than since, for Patience at most. A new client is
+// told at once, since until then nobody could reset it; but no call takes less than 10 ms, so that a storm of them is few
+// answers. When ctx ends it returns at once.
 func (c *Clients) Wait(ctx context.Context, since uint64) List {
-	limit := time.NewTimer(Patience)
-	defer limit.Stop()
+	rested := time.Now().Add(rest + time.Duration(c.count())*restEach)
+	if c.await(ctx, Patience, func() bool { return c.version != since }) {
+		c.await(ctx, gathering, func() bool { return c.arrival > since })
+	}
+	pause(ctx, time.Until(rested))
+	return c.list()
+}
+
+// await tells whether something, which is asked with the mutex, comes true in time.
+func (c *Clients) await(ctx context.Context, limit time.Duration, holds func() bool) bool {
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
 	for {
-		version, n, changed := c.look()
-		if version != since {
-			select {
-			case <-ctx.Done():
-			case <-time.After(gathering + time.Duration(n)*gatheringEach):
-			}
-			return c.list()
+		c.mu.Lock()
+		held, changed := holds(), c.changed
+		c.mu.Unlock()
+		if held {
+			return true
 		}
 		select {
 		case <-ctx.Done():
-			return c.list()
-		case <-limit.C:
-			return c.list()
+			return false
 		case <-changed:
 		}
 	}
 }
 
-func (c *Clients) look() (version uint64, n int, changed <-chan struct{}) {
+func (c *Clients) count() int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.version, min(len(c.conns), MaxClients), c.changed
+	return min(len(c.conns), MaxClients)
 }
 
 func (c *Clients) list() List {

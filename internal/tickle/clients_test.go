@@ -58,36 +58,34 @@ func TestClientsComeAndGo(t *testing.T) {
 	})
 }
 
-// TestWaitGathers: an answer comes 50 ms after the first change of many, and
-// after 10 s without one.
-func TestWaitGathers(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c := NewClients()
-		known := c.Wait(t.Context(), 0)
-		start := time.Now()
-		if same := c.Wait(t.Context(), known.Version); same.Version != known.Version || time.Since(start) != Patience {
-			t.Errorf("after %v version %d, was %d", time.Since(start), same.Version, known.Version)
-		}
-		start = time.Now()
-		go func() {
-			<-time.After(time.Second)
-			for n := range 10 {
-				c.Add(client(n), &closer{})
-				<-time.After(4 * time.Millisecond)
+// TestWhenChangesAreTold: a client that the others do not know of yet hangs if this machine fails. One that has gone
+// costs them a packet.
+func TestWhenChangesAreTold(t *testing.T) {
+	const ms, never = time.Millisecond, time.Hour
+	for name, tc := range map[string]struct {
+		comes, goes, asksFor, want time.Duration
+		clients                    int
+	}{
+		"nothing":                  {never, never, never, Patience, 1},
+		"who asks has gone":        {never, never, time.Second, time.Second, 1},
+		"one comes":                {100 * ms, never, never, 100 * ms, 2},
+		"soon after the last list": {ms, never, never, 10*ms + 20*time.Microsecond, 2},
+		"one goes":                 {never, 100 * ms, never, 150 * ms, 0},
+		"one goes, another comes":  {120 * ms, 100 * ms, never, 120 * ms, 1},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			c := NewClients()
+			leave := c.Add(client(1), &closer{})
+			known, start := c.Wait(t.Context(), 0), time.Now()
+			time.AfterFunc(tc.comes, func() { c.Add(client(2), &closer{}) })
+			time.AfterFunc(tc.goes, leave)
+			ctx, cancel := context.WithTimeout(t.Context(), tc.asksFor)
+			defer cancel()
+			if l := c.Wait(ctx, known.Version); time.Since(start) != tc.want || len(l.Clients) != tc.clients {
+				t.Errorf("%s: %d clients after %v, want %d after %v", name, len(l.Clients), time.Since(start), tc.clients, tc.want)
 			}
-		}()
-		answer := c.Wait(t.Context(), known.Version)
-		// How many there are is looked at with the first change.
-		if took := time.Since(start); len(answer.Clients) != 10 || took != time.Second+gathering+gatheringEach {
-			t.Errorf("after %v there are %d", took, len(answer.Clients))
-		}
-		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-		defer cancel()
-		start = time.Now()
-		if c.Wait(ctx, answer.Version); time.Since(start) != time.Second {
-			t.Errorf("it waits %v after its caller has gone", time.Since(start))
-		}
-	})
+		})
+	}
 }
 
 // TestManyClients: the list ends somewhere, and takes longer the longer it is.
@@ -99,7 +97,7 @@ func TestManyClients(t *testing.T) {
 		}
 		start := time.Now()
 		l := c.Wait(t.Context(), 0)
-		if took := time.Since(start); len(l.Clients) != MaxClients || took != gathering+MaxClients*gatheringEach {
+		if took := time.Since(start); len(l.Clients) != MaxClients || took != rest+MaxClients*restEach {
 			t.Errorf("after %v there are %d", took, len(l.Clients))
 		}
 	})
