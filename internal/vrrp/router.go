@@ -327,16 +327,25 @@ func (r *router) contend(at time.Time, from netip.Addr, ad Advertisement) []acti
 		}
 		return actions
 	}
-	last := action{do: actSend, priority: r.own(), to: from}
 	actions := r.wait(at, yield)
 	r.follow(at, from, ad)
-	if higher && (!r.multicast || !r.impaired) {
-		// The other one may not know of this one yet. It has to, since neighbours
-		// that were told here must be told again where the addresses are. Healthy
-		// backups must not take it for an impaired router that is active.
-		actions = append(actions, last)
+	if higher {
+		actions = append(actions, r.lastWord(from, ad.Priority)...)
 	}
 	return actions
+}
+
+// lastWord is for the router of that priority to which this one yields. It may not know of this one yet, and has to:
+// neighbours that were told here must be told again where the addresses are. Healthy backups, who hear
+// it too in multicast, must not take it for an impaired router that is active.
+func (r *router) lastWord(to netip.Addr, priority uint8) []action {
+	switch {
+	case !r.multicast || !r.impaired || priority <= band:
+		return []action{{do: actSend, priority: r.own(), to: to}}
+	case priority > MinPriority:
+		return []action{{do: actSend, priority: MinPriority, to: to}}
+	}
+	return nil // no healthy priority is below the other's: its reminder has to do
 }
 
 // failed is the event that the addresses could not be taken, by a router that was a backup

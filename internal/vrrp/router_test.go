@@ -272,3 +272,22 @@ func TestSpread(t *testing.T) {
 		t.Error(diff)
 	}
 }
+
+// TestImpairedRouterThatYieldsIsHeard: a parted network is whole again. The neighbours of the one that yields must learn where
+// the addresses are, and no third router may take its last word for a call for help.
+func TestImpairedRouterThatYieldsIsHeard(t *testing.T) {
+	now := moment(reannounce)
+	loser, winner, third := newActive(), newActive(), newRouter()
+	loser.multicast, loser.impaired, loser.sent = true, true, now
+	winner.multicast, winner.source, winner.sent = true, addr(9), now
+	var reply []action
+	for _, a := range loser.hear(now, winner.source, ad(winner.own())) {
+		if a.do == actSend {
+			reply = winner.hear(now, loser.source, ad(a.priority))
+			third.hear(now, addr(8), ad(a.priority))
+		}
+	}
+	if got := words(reply); got != "send, announce" || !third.hurry.IsZero() {
+		t.Errorf("the winner does %q; a third hurries since %v", got, third.hurry)
+	}
+}
