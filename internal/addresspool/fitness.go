@@ -46,11 +46,11 @@ type sight struct {
 	needed  bool // their holder is unfit: any rules are better
 }
 
-// checkups are when a node was last found healthy, with the API, and without it.
-type checkups struct{ healthy, withAPI, withoutAPI time.Time }
+// checkups are when a node was last found healthy, with the API, without it, and needed.
+type checkups struct{ healthy, withAPI, withoutAPI, needed time.Time }
 
 // judge notes s. A holder is the last to be outdated and the first to be fit again, so an API that fails for all
-// moves nothing, although nodes learn of it some moments apart.
+// moves nothing, although nodes learn of it some moments apart. Of several that were needed, too, it is the last.
 func (c *checkups) judge(now time.Time, s sight) fitness {
 	if s.healthy {
 		c.healthy = now
@@ -60,11 +60,14 @@ func (c *checkups) judge(now time.Time, s sight) fitness {
 	} else {
 		c.withoutAPI = now
 	}
+	if s.needed && !s.holds {
+		c.needed = now
+	}
 	recent := func(at time.Time) bool { return now.Sub(at) < stale }
 	switch {
 	case !recent(c.healthy):
 		return unfit
-	case s.holds && !recent(c.withAPI), !s.holds && !s.needed && recent(c.withoutAPI):
+	case s.holds && !recent(c.withAPI) && !recent(c.needed), !s.holds && !s.needed && recent(c.withoutAPI):
 		return outdated
 	}
 	return fit

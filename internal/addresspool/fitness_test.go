@@ -74,3 +74,15 @@ func TestOldRulesAreBetterThanNone(t *testing.T) {
 		t.Errorf("without rules a node has priority %d (impaired: %v), with old ones %d", none, impaired, old)
 	}
 }
+
+// TestWhoWasNeededKeepsThem: without an API all step in for a holder without rules. Those who were too late are fit until
+// their next look, and must not take the addresses once more.
+func TestWhoWasNeededKeepsThem(t *testing.T) {
+	var c checkups
+	start := time.Unix(0, 0)
+	c.judge(start, sight{healthy: true, needed: true})
+	holding := sight{healthy: true, holds: true}
+	if soon, later := c.judge(start.Add(3*look), holding), c.judge(start.Add(stale), holding); soon != fit || later != outdated {
+		t.Errorf("at first: %s; later: %s", soon, later)
+	}
+}
