@@ -68,6 +68,12 @@ type link struct {
 	talk
 	once    sync.Once
 	release func()
+	latest  *atomic.Pointer[link] // its backend's
+}
+
+func (l *link) Asks() (hold time.Duration) {
+	l.latest.Store(l)
+	return l.talk.Asks()
 }
 
 func (l *link) Close() error {

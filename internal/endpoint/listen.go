@@ -205,9 +205,8 @@ func (m *member) hangs(now time.Time) bool {
 			m.asker = nil
 		}
 	}
-	looked := 0
-	for l := range m.links {
-		if looked++; m.asker != nil || looked > earshot {
+	for l := range m.sample {
+		if m.asker != nil {
 			break
 		}
 		silence, known := l.silence()
@@ -303,12 +302,26 @@ func (m moment) crowded(now moment) bool {
 	return !m.at.IsZero() && float64(waited) > taken*float64(now.at.Sub(m.at))
 }
 
-func (m *member) owes(now time.Time) bool {
+// sample yields the links to look at: some by chance, and the last on which something was asked, which
+// chance would hardly find among thousands that only watch.
+func (m *member) sample(yield func(*link) bool) {
 	looked := 0
 	for l := range m.links {
-		if looked++; looked > earshot {
-			return false
+		if !yield(l) {
+			return
 		}
+		if looked++; looked == earshot {
+			break
+		}
+	}
+	latest := m.latest.Load()
+	if _, open := m.links[latest]; open && looked < len(m.links) {
+		yield(latest)
+	}
+}
+
+func (m *member) owes(now time.Time) bool {
+	for l := range m.sample {
 		if last, err := host.LastExchange(l); err == nil && unanswered(last, now.Sub(m.alive)) {
 			return true
 		}

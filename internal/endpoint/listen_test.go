@@ -262,3 +262,22 @@ func TestTrialTellsEtcdFromProcessors(t *testing.T) {
 		t.Errorf("one that works is idle (%t), or late by %v", m.idle, m.late)
 	}
 }
+
+// TestOneWhoWaitsIsFoundAmongMany that only watch.
+func TestOneWhoWaitsIsFoundAmongMany(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p, l := withClient(t, 1)
+		for range 5000 {
+			if _, err := p.connect(t.Context(), accept); err != nil {
+				t.Fatal(err)
+			}
+		}
+		l.Answered(0)
+		wait(t.Context(), time.Second)
+		l.Asks()
+		wait(t.Context(), hangingFor)
+		if !p.members[0].hangs(time.Now()) {
+			t.Error("the first look has missed it")
+		}
+	})
+}

@@ -67,7 +67,8 @@ type member struct {
 	press chan struct{}
 	// removed is closed when the backend is no longer one of the pool.
 	removed chan struct{}
-	away    atomic.Bool // see probe
+	away    atomic.Bool          // see probe
+	latest  atomic.Pointer[link] // whose client was the last to say something; it may be closed
 
 	health
 	suspect bool      // a connect failed since the last check
