@@ -159,7 +159,8 @@ func (p *probe) check(ctx context.Context) result {
 		p.ready = time.Time{}
 	}
 	r := result{verdict: v, err: err, begun: start, latency: time.Since(start), works: p.ready}
-	if sign := cmp.Or(p.shown, time.Now()).Sub(start); sign >= leastLimit {
+	gone := v == lost && p.away.Load() // what slow clients still read was sent before
+	if sign := cmp.Or(p.shown, time.Now()).Sub(start); sign >= leastLimit && !gone {
 		r.strained = p.earned(start) > sign
 	}
 	if r.strained && (v == lost || v == silent) {
@@ -224,6 +225,7 @@ func (p *probe) ping(ctx context.Context) error {
 	spent, late, err := p.hear(answer, func() { cut.Store(true) })
 	switch {
 	case late:
+		p.away.CompareAndSwap(true, p.unheard(raw)) // its kernel may have answered since
 		go func() {
 			<-asking.Done() // the answer may come still, and is learnt from
 			closeAll(raw)

@@ -1,6 +1,7 @@
 package endpoint
 
 import (
+	"net"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -260,5 +261,21 @@ func TestStartIsNoOverload(t *testing.T) {
 				}
 			}
 		})
+	}
+}
+
+// A slow client goes on reading what a server had sent before its power was cut.
+func TestOldAnswersAreNoSignOfLife(t *testing.T) {
+	a := newAuthority(t)
+	s := newAPIServer(t, a, "s1")
+	cfg := testConfig(a, s).withDefaults()
+	cfg.Timeout = cluster.Duration(3 * time.Second)
+	p := newProbe(cfg, s.address, &pace{}, func() bool { return true })
+	defer p.close()
+	p.spoke, p.unheard = time.Now, func(net.Conn) bool { return true }
+	eventually(t, "it answers", func() bool { return p.check(t.Context()).verdict == ready })
+	s.freeze()
+	if r := p.check(t.Context()); r.verdict != lost || r.strained {
+		t.Errorf("result is %+v", r)
 	}
 }
