@@ -318,9 +318,6 @@ const balancerVersion = "KUORUM_ENDPOINT=4"
 // EndpointStatus is where a node's balancer tells how it is, to this machine alone.
 const EndpointStatus = "http://127.0.0.1:6442"
 
-// endpointHealth answers 200 while the node's balancer has an API server that is ready.
-const endpointHealth = EndpointStatus + "/healthz"
-
 // VIPSocket is where a server's balancer takes orders to move the virtual IP,
 // see endpoint.MovePath. Root alone may write to it.
 const VIPSocket = RunDir + "/vip.sock"
@@ -369,4 +366,4 @@ func vipEnv(m Machine) []string {
 func mayHoldVIP(m Machine) bool { return m.Spec.ServersHoldVIP() && m.Node.Role == cluster.RoleServer }
 
 // APIReached tells whether the machine's balancer knows a healthy API server.
-func APIReached() func(context.Context) error { return httpReady(endpointHealth) }
+func APIReached() func(context.Context) error { return httpReady(EndpointStatus + "/healthz") }

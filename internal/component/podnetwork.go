@@ -80,7 +80,7 @@ func serviceAddresses(m Machine) (args []string, files []File) {
 	}
 	const name = "services.json"
 	data := fmt.Appendf(nil, `{"own": %q, "addresses": [%s], "id": %d, "priority": %d, "health": [%s], "api": [%q]}`+"\n",
-		m.Node.Address, strings.Join(addresses, ", "), l.ID, servicePriority(m.Node), strings.Join(health, ", "), endpointHealth)
+		m.Node.Address, strings.Join(addresses, ", "), l.ID, servicePriority(m.Node), strings.Join(health, ", "), EndpointStatus+"/reached")
 	return []string{"--services", component(name)}, []File{config(name, data)}
 }
 

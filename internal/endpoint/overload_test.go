@@ -2,6 +2,8 @@ package endpoint
 
 import (
 	"net"
+	"net/http"
+	"net/http/httptest"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -278,4 +280,25 @@ func TestOldAnswersAreNoSignOfLife(t *testing.T) {
 	if r := p.check(t.Context()); r.verdict != lost || r.strained {
 		t.Errorf("result is %+v", r)
 	}
+}
+
+// A node whose API servers are overloaded hears from them all the same.
+func TestOverloadedServerIsReached(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p, _ := withClient(t, 1)
+		after := func(r result) int {
+			for range p.cfg.Fall {
+				p.record(t.Context(), p.members[0], r)
+			}
+			answer := httptest.NewRecorder()
+			p.handler().ServeHTTP(answer, httptest.NewRequest(http.MethodGet, "/reached", nil))
+			return answer.Code
+		}
+		if code := after(strained()); code != http.StatusOK || p.members[0].state != Draining {
+			t.Errorf("with one that is %s for its load: %d", p.members[0].state, code)
+		}
+		if code := after(judged(lost)); code != http.StatusServiceUnavailable {
+			t.Errorf("with one that is lost: %d", code)
+		}
+	})
 }

@@ -63,10 +63,20 @@ func (p *pool) outlook() (lit, apart bool) {
 			away++
 		}
 		common = common && m.state != Refused
-		lit = lit || m.state == Healthy || m.overloaded()
+		lit = lit || m.serves()
 	}
 	return lit || common && away == 0, away >= cluster.Quorum(len(p.members))
 }
+
+// reached tells whether a backend serves.
+func (p *pool) reached() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return slices.ContainsFunc(p.members, (*member).serves)
+}
+
+// serves tells whether m answers its clients, however slowly.
+func (m *member) serves() bool { return m.state == Healthy || m.overloaded() }
 
 // overloaded tells whether m drains since it has more to do than it can. One that starts is as slow, and of no use to anybody.
 func (m *member) overloaded() bool {
@@ -120,7 +130,7 @@ func (p *pool) states(ctx context.Context, since uint64) States {
 	return States{Version: version, Backends: p.status()}
 }
 
-// handler serves /healthz (200 when a backend is healthy, else 503),
+// handler serves /healthz (200 when a backend is healthy, else 503), /reached (200 also when one is overloaded),
 // /status (a list of BackendStatus, in the order of the configuration), and
 // StatesPath.
 func (p *pool) handler() *http.ServeMux {
@@ -131,6 +141,11 @@ func (p *pool) handler() *http.ServeMux {
 			return
 		}
 		_, _ = w.Write([]byte("ok\n"))
+	})
+	mux.HandleFunc("GET /reached", func(w http.ResponseWriter, _ *http.Request) {
+		if !p.reached() {
+			http.Error(w, "no backend answers its clients", http.StatusServiceUnavailable)
+		}
 	})
 	mux.HandleFunc("GET /status", func(w http.ResponseWriter, _ *http.Request) {
 		writeJSON(w, p.status())
