@@ -88,7 +88,20 @@ func (a *app) logs(ctx context.Context, o logOptions) error {
 type machineDisk string
 
 // Open implements fs.FS.
-func (d machineDisk) Open(name string) (fs.File, error) { return os.OpenInRoot(string(d), name) }
+func (d machineDisk) Open(name string) (fs.File, error) { return d.open(name) }
+
+// open refuses pipes, which would make it wait, and devices, which are the host's.
+func (d machineDisk) open(name string) (*os.File, error) {
+	root, err := os.OpenRoot(string(d))
+	if err != nil {
+		return nil, err
+	}
+	defer func() { _ = root.Close() }()
+	if info, err := root.Stat(name); err == nil && !info.IsDir() && !info.Mode().IsRegular() {
+		return nil, fmt.Errorf("%s is no regular file", name)
+	}
+	return root.Open(name)
+}
 
 // logFiles are the logs on a machine's disk by component; "console" is its init's.
 func logFiles(l *lab.Lab, node string) (map[string]string, error) {
@@ -223,7 +236,7 @@ func (t *tailer) follow(ctx context.Context, files map[string]string) error {
 }
 
 func (t *tailer) grow(name, path string) error {
-	f, err := os.OpenInRoot(string(t.disk), path)
+	f, err := t.disk.open(path)
 	if err != nil {
 		return nil //nolint:nilerr // it does not exist yet, or no more
 	}

@@ -3,10 +3,12 @@ package cli
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -134,4 +136,24 @@ func TestTailerEndsWithItsContext(t *testing.T) {
 			t.Errorf("the end of following is no error: %v", err)
 		}
 	})
+}
+
+// TestPipeAmongLogs, as a pod with a hostPath can make: who opens it waits for ever.
+func TestPipeAmongLogs(t *testing.T) {
+	dir := t.TempDir()
+	if err := errors.Join(os.WriteFile(dir+"/etcd.log", []byte("a\n"), 0o600), syscall.Mkfifo(dir+"/etcd.log.1", 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	var out bytes.Buffer
+	tail := tailer{disk: machineDisk(dir), out: &out, places: map[string]place{}}
+	done := make(chan error, 1)
+	go func() { done <- errors.Join(tail.start("etcd", "etcd.log", -1), tail.grow("pipe", "etcd.log.1")) }()
+	select {
+	case err := <-done:
+		if err != nil || out.String() != "a\n" {
+			t.Errorf("it prints %q, %v", &out, err)
+		}
+	case <-time.After(10 * time.Second):
+		t.Error("it waits")
+	}
 }
