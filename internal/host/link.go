@@ -28,6 +28,9 @@ func MakeSwitch(mtu int, addresses ...netip.Prefix) error {
 	if err := LinkUp("lo"); err != nil {
 		return err
 	}
+	// Each machine that is made from here on has a table of its own for TCP's connections. To list them the kernel
+	// reads all of a table, and the host's has a quarter of a million entries with 24 GiB. It limits none that is open.
+	_ = Sysctl("net/ipv4/tcp_child_ehash_entries", "16384") // before Linux 6.1 they share that
 	bridge := &netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: bridgeName, MTU: mtu}}
 	if err := netlink.LinkAdd(bridge); err != nil {
 		return fmt.Errorf("cannot make the lab's switch: %w", err)
