@@ -47,14 +47,23 @@ func Join(client, server *Conn, tap Tap) {
 }
 
 // pair is a client and its server.
-type pair struct{ up, down flow }
+type pair struct {
+	up, down flow
+	last     *time.Timer // runs once the server has gone, see Config.LastWords
+}
 
 func (p *pair) turn() {
-	client, answering := p.up.from, !p.down.ended
+	client, server, answers := p.up.from, p.down.from, p.down.moves
 	if p.down.turn(&p.up) != nil || p.up.turn(&p.down) != nil {
 		client.close()
-	} else if answering && p.down.ended {
-		client.closeAfter(client.loop.LastWords)
+		return
+	}
+	switch {
+	case !p.down.ended && !server.broken: // a break is known also behind bytes that the client does not take
+	case p.last == nil:
+		p.last = client.closeAfter(client.loop.LastWords)
+	case p.down.moves > answers:
+		p.last.Reset(client.loop.LastWords)
 	}
 }
 
@@ -67,6 +76,7 @@ type flow struct {
 	waiting   []byte    // read and not passed on; nothing more is read meanwhile
 	until     time.Time // when that may be
 	streaming bool      // more than a message has come at once
+	moves     uint64    // how often bytes have come or gone
 	ended     bool
 }
 
@@ -129,12 +139,14 @@ func (f *flow) flush() error {
 func (f *flow) send(data []byte) (int, error) {
 	n, err := f.to.offer(func(fd int) (int, error) { return send(fd, data) })
 	if err != nil && f.asks {
+		f.to.broken = true // the poller tells of no error that has been fetched
 		return len(data), nil
 	}
 	return n, err
 }
 
 func (f *flow) moved() {
+	f.moves++
 	if f.asks {
 		f.tap.Asked()
 	} else {

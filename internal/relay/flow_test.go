@@ -8,6 +8,7 @@ import (
 	"math/rand/v2"
 	"net"
 	"sync"
+	"syscall"
 	"testing"
 	"time"
 )
@@ -284,5 +285,49 @@ func TestLastAnswerArrives(t *testing.T) {
 	expectEnd(t, conn)
 	if waiting := r.waiting.Load(); waiting > 0 {
 		t.Errorf("%d bytes are said to wait", waiting)
+	}
+}
+
+// TestServerBreaksBehindUnreadBytes: its end is never read while the client takes nothing.
+func TestServerBreaksBehindUnreadBytes(t *testing.T) {
+	servers := make(chan *net.TCPConn, 1)
+	r := start(t, serveTCP(t, func(conn *net.TCPConn) {
+		servers <- conn
+		_, _ = io.Copy(conn, noise(1))
+	}), func(cfg *Config) { cfg.LastWords = 30 * time.Millisecond })
+	_, _ = io.WriteString(dialTCP(t, r.front), "?")
+	eventually(t, "bytes wait for the client", func() bool { return r.waiting.Load() > 0 })
+	_ = (<-servers).Close() // a reset, for the question is unread
+	r.awaitNobody(t)
+}
+
+// TestLastWordsBeginAnew for a client that still takes what its server has said before it broke off.
+func TestLastWordsBeginAnew(t *testing.T) {
+	const lastWords, bite, bites = time.Second, 4 << 10, 12
+	small := func(option int) func(string, string, syscall.RawConn) error {
+		return func(_, _ string, raw syscall.RawConn) error {
+			return raw.Control(func(fd uintptr) { _ = syscall.SetsockoptInt(int(fd), syscall.SOL_SOCKET, option, 1) })
+		}
+	}
+	ln, err := (&net.ListenConfig{Control: small(syscall.SO_SNDBUF)}).Listen(t.Context(), "tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	r := startAt(t, ln, serveTCP(t, func(conn *net.TCPConn) {
+		_, _ = conn.Read(make([]byte, 1))
+		_, _ = conn.Write(make([]byte, bite*bites))
+	}), func(cfg *Config) { cfg.LastWords = lastWords })
+	conn, err := (&net.Dialer{Control: small(syscall.SO_RCVBUF)}).Dial("tcp", r.front)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = conn.Close() }()
+	_ = conn.SetDeadline(time.Now().Add(2 * time.Minute))
+	for i := range bites {
+		_, _ = io.WriteString(conn, "?") // a server that has gone answers with a reset
+		if _, err := io.CopyN(io.Discard, conn, bite); err != nil {
+			t.Fatalf("after %d of %d bites: %v", i, bites, err)
+		}
+		<-time.After(lastWords / 5)
 	}
 }

@@ -29,7 +29,8 @@ type Config struct {
 	Mute time.Duration
 	// LastWords is how long a client may go on after its server has ended its side. That one has closed the connection
 	// by then, which the kernel tells only who sends to it: a client that stays, and says nothing, would have its
-	// connection for ever. What is still on its way to the client arrives nevertheless.
+	// connection for ever. What is still on its way to the client arrives nevertheless. Where the server has broken
+	// off with an answer waiting here, the time begins anew whenever the client takes some of that.
 	LastWords time.Duration
 	// KeepAlive is that of all connections at first, see Conn.KeepAlive. Nothing else finds peers that have vanished.
 	KeepAlive time.Duration
