@@ -322,7 +322,8 @@ func othersTakePart(voters []cluster.Voter, node cluster.Node) error {
 		return nil
 	}
 	return notReplaced(node, "etcd adds no member while a voter is missing: "+strings.Join(missing, ", "),
-		"bring it back (kuorum status). If it is lost for good, or needs a rebuild too: kuorum etcd remove "+missing[0]+"; then again")
+		"bring it back (kuorum status). If its machine is lost for good: kuorum node remove "+missing[0]+
+			". If it needs a rebuild too, or an alarm stops all writes: kuorum etcd remove "+missing[0]+". Then again")
 }
 
 // checkVoters asks for some seconds while judge refuses them.

@@ -240,7 +240,8 @@ func TestRebuildBesideAMissingVoter(t *testing.T) {
 	w := newWorld(t, 3) // cp1's agent does not answer
 	must(t, Disk{Spec: w.spec, Name: "cp1"}.Write(w.service.Dir))
 	_, err := w.service.MayRejoin(within(t), RejoinRequest{Name: "cp2"})
-	if p, ok := errors.AsType[*cluster.Problem](err); !ok || p.ExitCode() != cluster.ExitRefused || !strings.Contains(p.Do, "kuorum etcd remove cp1") {
+	if p, ok := errors.AsType[*cluster.Problem](err); !ok || p.ExitCode() != cluster.ExitRefused || !strings.Contains(p.Do, "kuorum etcd remove cp1") ||
+		!strings.Contains(p.Do, "for good: kuorum node remove cp1") { // without its member it would still be asked whether it rebuilds
 		t.Errorf("got %+v", err)
 	}
 }
