@@ -18,6 +18,7 @@ type Conn struct {
 
 	// These are the loop's alone, once it has the socket.
 	ready    func() // is its turn
+	answered func() // tells the lobby, if it is a client
 	readable bool   // there may be something to read
 	ending   bool   // its end may wait behind that, and the poller will not tell again
 	broken   bool

@@ -23,6 +23,7 @@ type door struct {
 	*Conn
 	at    netip.AddrPort
 	loops []*loop
+	lobby *lobby
 	fail  func(error) // hears that it has failed for good
 
 	tuned bool          // nobody waits who came before it had its options
@@ -31,7 +32,7 @@ type door struct {
 }
 
 // newDoor takes the socket from ln, which it closes: Go's own poller would wake a thread for each client.
-func newDoor(ln net.Listener, loops []*loop, fail func(error)) (*door, error) {
+func newDoor(ln net.Listener, loops []*loop, lobby *lobby, fail func(error)) (*door, error) {
 	defer ln.Close()
 	tcp, ok := ln.(*net.TCPListener)
 	if !ok {
@@ -41,7 +42,7 @@ func newDoor(ln net.Listener, loops []*loop, fail func(error)) (*door, error) {
 	if err != nil {
 		return nil, err
 	}
-	d := &door{Conn: loops[0].newConn(fd), at: tcp.Addr().(*net.TCPAddr).AddrPort(), loops: loops, fail: fail}
+	d := &door{Conn: loops[0].newConn(fd), at: tcp.Addr().(*net.TCPAddr).AddrPort(), loops: loops, lobby: lobby, fail: fail}
 	d.ready = d.turn
 	if err := errors.Join(d.KeepAlive(d.loop.KeepAlive), d.control(spareAck), d.loop.add(d.Conn)); err != nil { // clients inherit its options
 		d.close()
@@ -97,6 +98,7 @@ func (d *door) admit() error {
 	}
 	l := slices.MinFunc(d.loops, func(a, b *loop) int { return cmp.Compare(a.load(), b.load()) })
 	client := l.newConn(fd)
+	client.answered = d.lobby.enter(client, from.Addr())
 	client.awaitWord()
 	if leave := l.Arrive(client, from, d.at); leave != nil {
 		client.atClose(leave)

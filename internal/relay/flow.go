@@ -58,6 +58,9 @@ func (p *pair) turn() {
 		client.close()
 		return
 	}
+	if answers == 0 && p.down.moves > 0 {
+		client.answered()
+	}
 	switch {
 	case !p.down.ended && !server.broken: // a break is known also behind bytes that the client does not take
 	case p.last == nil:

@@ -49,9 +49,14 @@ func AddProcessor() { runtime.GOMAXPROCS(runtime.GOMAXPROCS(0) + 1) }
 // Serve relays the clients of listeners, which it owns and which must be plain TCP. It blocks until ctx is done, then
 // returns nil, or until one of them fails for good; either way it has closed them and all connections. A Shortage is waited out.
 // However much clients have to say, it leaves one of GOMAXPROCS to the rest of the process, if there are several.
+// It leaves a fifth of RLIMIT_NOFILE too: where clients would need that, the oldest that has had no answer yet is reset.
 func Serve(ctx context.Context, listeners []net.Listener, cfg Config) error {
 	for _, ln := range listeners {
 		defer ln.Close()
+	}
+	lobby, err := newLobby(cfg.Log)
+	if err != nil {
+		return fmt.Errorf("cannot relay connections: %w", err)
 	}
 	var loops []*loop
 	for range min(max(1, runtime.GOMAXPROCS(0)-1), mostLoops) {
@@ -66,7 +71,7 @@ func Serve(ctx context.Context, listeners []net.Listener, cfg Config) error {
 	defer fail(nil)
 	var doors []*door
 	for _, ln := range listeners {
-		d, err := newDoor(ln, loops, fail)
+		d, err := newDoor(ln, loops, lobby, fail)
 		if err != nil {
 			return cannotAccept(ln.Addr(), err)
 		}

@@ -83,6 +83,21 @@ func TestMuteClients(t *testing.T) {
 	say(t, speaks, "y")
 }
 
+// limitDescriptors holds for the whole process, until lift is called or the test ends.
+func limitDescriptors(t *testing.T, most uint64) (lift func()) {
+	t.Helper()
+	var limit syscall.Rlimit
+	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit); err != nil {
+		t.Fatal(err)
+	}
+	if err := syscall.Setrlimit(syscall.RLIMIT_NOFILE, &syscall.Rlimit{Cur: most, Max: limit.Max}); err != nil {
+		t.Fatal(err)
+	}
+	lift = func() { _ = syscall.Setrlimit(syscall.RLIMIT_NOFILE, &limit) }
+	t.Cleanup(lift)
+	return lift
+}
+
 // TestOptions: both connections of a pair send at once and are kept alive, also of a client that was there before the relay.
 func TestOptions(t *testing.T) {
 	server, both := serveTCP(t, echo), make(chan *Conn, 4)
@@ -204,14 +219,10 @@ func TestShortageIsWaitedOut(t *testing.T) {
 	r := start(t, serveTCP(t, echo), func(cfg *Config) { cfg.Log = slog.New(slog.NewTextHandler(log, nil)) })
 	early := dialTCP(t, r.front)
 	say(t, early, "x")
-	var limit syscall.Rlimit
-	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit); err != nil {
-		t.Fatal(err)
-	}
-	plenty := func() { _ = syscall.Setrlimit(syscall.RLIMIT_NOFILE, &limit) }
-	defer plenty()
+	var plenty func()
 	late, err := (&net.Dialer{Control: func(string, string, syscall.RawConn) error { // it has its own socket by then
-		return syscall.Setrlimit(syscall.RLIMIT_NOFILE, &syscall.Rlimit{Max: limit.Max})
+		plenty = limitDescriptors(t, 0)
+		return nil
 	}}).Dial("tcp", r.front)
 	if err != nil {
 		t.Fatal(err)
