@@ -97,9 +97,20 @@ func (l *lobby) add(client *Conn, from netip.Addr) (all, own place, surplus *Con
 		surplus = all.takeOldest()
 	}
 	if surplus != nil && time.Since(l.warned) > time.Minute {
-		l.warned = time.Now()
-		go l.log.Warn("too many clients, some that have had no answer yet are reset; look at their source, or raise the limit of open files",
-			"clients", all.clients, "room", l.room, "source", from, "of_source", own.clients) // no client must wait for a disk
+		l.warn()
 	}
 	return all, own, surplus
+}
+
+// warn names the source with the most clients. The caller has l.mu.
+func (l *lobby) warn() {
+	l.warned = time.Now()
+	largest, most := netip.Addr{}, 0
+	for source, c := range l.sources {
+		if c.clients > most {
+			largest, most = source, c.clients
+		}
+	}
+	go l.log.Warn("too many clients, some that have had no answer yet are reset; look at their largest source, and see docs/endpoints.md",
+		"clients", l.all.clients, "room", l.room, "source", largest, "of_source", most) // no client must wait for a disk
 }

@@ -5,6 +5,8 @@ import (
 	"io"
 	"log/slog"
 	"net"
+	"net/netip"
+	"strings"
 	"testing"
 	"time"
 )
@@ -105,4 +107,26 @@ func TestFullRelayKeepsItsClients(t *testing.T) {
 	eventually(t, "one has gone", func() bool { return r.clients.Load() == room-1 })
 	r.settle(t, 1)
 	eventually(t, "it is logged once", func() bool { return len(log) == 1 })
+}
+
+// TestUnansweredAreBounded where descriptors are plenty. The log names who has the most, not who came last.
+func TestUnansweredAreBounded(t *testing.T) {
+	log := make(lines, 1)
+	l, err := newLobby(slog.New(slog.NewTextHandler(log, nil)))
+	if err != nil {
+		t.Fatal(err)
+	}
+	l.room = 10 * mostUnanswered
+	clients := make([]Conn, mostUnanswered)
+	for i := range clients {
+		if _, _, surplus := l.add(&clients[i], netip.MustParseAddr("192.0.2.1")); surplus != nil {
+			t.Fatal("there is room for only", i)
+		}
+	}
+	if _, _, surplus := l.add(new(Conn), netip.MustParseAddr("192.0.2.2")); surplus != &clients[0] {
+		t.Fatal("the oldest does not make way")
+	}
+	if line := <-log; !strings.Contains(line, "source=192.0.2.1 of_source=20000") {
+		t.Errorf("the log says %s", line)
+	}
 }
