@@ -4,7 +4,7 @@
 // scheduler lead. Probes start every 5 ms, writes every 10 and new connections every
 // 50, from the machines' own network.
 //
-//	go run ./bench/failover [-n 5] [-rounds 2] [-faults kill,freeze,cut,cut-still,api-kill,api-freeze,etcd-freeze,move,roll,burst] [-systems kuorum,guide,tuned] [-seen FILE]
+//	go run ./bench/failover [-n 5] [-rounds 2] [-faults kill,freeze,cut,api-kill,api-freeze,etcd-freeze,move,roll,burst] [-systems kuorum,guide,tuned] [-seen FILE]
 //
 // Fifty tries take hours. With -seen each is kept in FILE as it ends, and the table is of all
 // that the file has: those of earlier calls count.
@@ -242,12 +242,6 @@ func once(words ...string) func(string) [][]string {
 	}
 }
 
-// cutStill is a cut cable to everybody else. An API server whose etcd has no leader asks that for watches without a pause: on a
-// machine of its own that costs the others nothing, and in a lab their processors.
-func cutStill(victim string) [][]string {
-	return [][]string{{"fault", "cut", victim}, {"fault", "pause", victim + "/kube-apiserver"}}
-}
-
 // everyServer is rebooted in order, the victim first, each when the one before is back.
 func everyServer(victim string) [][]string {
 	var orders [][]string
@@ -274,7 +268,6 @@ func allFaults() []fault {
 		{name: "kill", text: "its power is cut", orders: once("fault", "kill", "%s"), off: true, length: func(s system) time.Duration { return max(s.slow/5, 6*time.Second) }},
 		{name: "freeze", text: "it freezes", orders: once("fault", "pause", "%s"), length: func(s system) time.Duration { return cmp.Or(s.slow, 6*time.Second) }},
 		{name: "cut", text: "its cable is cut", orders: once("fault", "cut", "%s"), length: func(s system) time.Duration { return cmp.Or(s.slow, 6*time.Second) }},
-		{name: "cut-still", text: "its cable is cut, and its API server held still", orders: cutStill, length: func(s system) time.Duration { return cmp.Or(s.slow, 6*time.Second) }},
 		{name: "api-kill", text: "its API server is killed", orders: once("fault", "kill", "%s/kube-apiserver"), length: func(s system) time.Duration { return cmp.Or(s.slow/2, 6*time.Second) }},
 		{name: "api-freeze", text: "its API server freezes", orders: once("fault", "pause", "%s/kube-apiserver"), length: func(s system) time.Duration { return cmp.Or(s.slow, 6*time.Second) }},
 		{name: "etcd-freeze", text: "its etcd freezes, and its API server is not ready", orders: once("fault", "pause", "%s/etcd"), length: func(s system) time.Duration { return cmp.Or(s.slow, 10*time.Second) }},

@@ -50,11 +50,14 @@ type Components interface {
 	Process(machine, component string) int
 }
 
+// Switch makes the cuts among faults, and ends all others; see Rules and Load. After an error all is as before.
+type Switch func(ctx context.Context, faults []Fault) error
+
 // Keeper breaks what it is ordered to, and mends it when its time is over. It
 // has one worker (Run); all methods may be called at the same time, one acts.
 type Keeper struct {
 	machines Machines
-	load     func(ctx context.Context, rules string) error
+	cut      Switch
 	file     *ledger.File[Fault]
 	log      *slog.Logger
 	changed  chan struct{}
@@ -65,15 +68,14 @@ type Keeper struct {
 }
 
 // Open prepares a keeper whose account is in file, one line a change. What an
-// earlier keeper left open ended with its lab. load gives rules to the switch,
-// see Load.
-func Open(file string, machines Machines, load func(context.Context, string) error, log *slog.Logger) (*Keeper, error) {
+// earlier keeper left open ended with its lab.
+func Open(file string, machines Machines, cut Switch, log *slog.Logger) (*Keeper, error) {
 	account := ledger.New[Fault](file, 0)
 	lines, err := account.All()
 	if err != nil {
 		return nil, fmt.Errorf("cannot read the account of faults: %w", err)
 	}
-	k := &Keeper{machines: machines, load: load, file: account, log: log, changed: make(chan struct{}, 1), ledger: NewLedger(lines), paused: map[string]int{}}
+	k := &Keeper{machines: machines, cut: cut, file: account, log: log, changed: make(chan struct{}, 1), ledger: NewLedger(lines), paused: map[string]int{}}
 	for _, f := range k.ledger.Active() {
 		k.end(f, EndLab)
 	}
@@ -167,7 +169,7 @@ func (k *Keeper) act(ctx context.Context, f Fault) error {
 	machine, component := f.Resolved.Left[0], f.Resolved.Component
 	switch {
 	case f.Kind == Cut:
-		return k.load(ctx, Rules(append(k.ledger.Active(), f), k.machines.Ports()))
+		return k.cut(ctx, append(k.ledger.Active(), f))
 	case f.Kind == Stop:
 		return k.endComponent(ctx, machine, component, syscall.SIGTERM)
 	case f.Kind == Pause && component == "":
@@ -253,7 +255,7 @@ func (k *Keeper) heal(ctx context.Context, f Fault, why string) error {
 // paused by themselves.
 func (k *Keeper) undo(ctx context.Context, f Fault, rest []Fault) error {
 	if f.Kind == Cut {
-		return k.load(ctx, Rules(rest, k.machines.Ports()))
+		return k.cut(ctx, rest)
 	}
 	if slices.ContainsFunc(rest, f.sameVictim) {
 		return nil
@@ -310,7 +312,7 @@ func (k *Keeper) Refresh(ctx context.Context) error {
 	if !cuts {
 		return nil
 	}
-	return k.load(limited, Rules(k.ledger.Active(), ports))
+	return k.cut(limited, k.ledger.Active())
 }
 
 // Close heals everything because the lab ends.

@@ -88,17 +88,17 @@ func (l *fakeLab) startAnew() {
 	l.anew++
 }
 
-func (l *fakeLab) load(ctx context.Context, rules string) error {
+func (l *fakeLab) cut(ctx context.Context, faults []Fault) error {
 	if ctx.Err() != nil {
 		return ctx.Err()
 	}
-	return l.note("drop %d", strings.Count(rules, " drop\n"))
+	return l.note("drop %d", strings.Count(Rules(faults, l.ports), " drop\n"))
 }
 
 func newKeeper(t *testing.T, file string) (*Keeper, *fakeLab) {
 	t.Helper()
 	l := &fakeLab{ports: map[string]string{"cp1": "m1", "cp2": "m2", "cp3": "m3"}}
-	k, err := Open(file, l, l.load, slog.New(slog.DiscardHandler))
+	k, err := Open(file, l, l.cut, slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -388,7 +388,7 @@ func TestAccountOutlivesTheLab(t *testing.T) {
 	if diff := cmp.Diff(crashed.List(), stopped.List()); diff != "" || !strings.HasSuffix(ends(stopped), "f4 lab stopped") {
 		t.Errorf("%s\n%s", ends(stopped), diff)
 	}
-	if _, err := Open(t.TempDir(), l, l.load, slog.New(slog.DiscardHandler)); err == nil {
+	if _, err := Open(t.TempDir(), l, l.cut, slog.New(slog.DiscardHandler)); err == nil {
 		t.Error("a directory was read as an account")
 	}
 }

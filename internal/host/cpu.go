@@ -67,6 +67,19 @@ func (c *Cgroup) Weigh(processes int) error {
 	return nil
 }
 
+// SetIdle has the group get a processor only when no group beside it wants that one (cpu.idle, Linux 5.15), or gives it
+// the weight of one process again. It fails where the group is gone, or the kernel cannot.
+func (c *Cgroup) SetIdle(idle bool) error {
+	value := map[bool]string{false: "0", true: "1"}[idle]
+	for _, h := range c.hierarchies {
+		file := filepath.Join(h.Mount, c.path, "cpu.idle")
+		if _, err := os.Stat(file); err == nil {
+			return os.WriteFile(file, []byte(value), 0o644)
+		}
+	}
+	return fmt.Errorf("cgroup %s has no cpu.idle", c.path)
+}
+
 // weightOf is what all groups in dir weigh.
 func weightOf(dir, name string) int {
 	if name == "cpu.weight" {

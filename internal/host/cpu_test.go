@@ -48,6 +48,20 @@ func TestWeigh(t *testing.T) {
 	}
 }
 
+func TestSetIdle(t *testing.T) {
+	cpu := fakeFiles(t, map[string]string{"g/cpu.idle": "0\n"})
+	other := Hierarchy{Mount: fakeFiles(t, map[string]string{"g/tasks": ""})}
+	if err := NewCgroup([]Hierarchy{other, {Mount: cpu}}, "/g").SetIdle(true); err != nil {
+		t.Fatal(err)
+	}
+	if got, err := numberIn(cpu + "/g/cpu.idle"); got != 1 {
+		t.Errorf("the hierarchy that shares processors has %d; %v", got, err)
+	}
+	if NewCgroup([]Hierarchy{other}, "/g").SetIdle(true) == nil {
+		t.Error("a kernel without idle groups has made one")
+	}
+}
+
 // TestLetHurry: groups grow from the outside inwards, by what is missing, as the kernel wants it.
 func TestLetHurry(t *testing.T) {
 	const name = "/cpu.rt_runtime_us"

@@ -32,7 +32,7 @@ func testDaemon(t *testing.T, servers, workers int) (Store, *daemon) {
 	if d.balancer, err = newBalancer(l, d.log); err != nil {
 		t.Fatal(err)
 	}
-	noSwitch := func(context.Context, string) error { return errors.New("there is no switch") }
+	noSwitch := func(context.Context, []fault.Fault) error { return errors.New("there is no switch") }
 	if d.faults, err = fault.Open(l.path("faults.jsonl"), d, noSwitch, d.log); err != nil {
 		t.Fatal(err)
 	}

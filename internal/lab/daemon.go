@@ -20,9 +20,11 @@ import (
 
 	"kuorum/internal/agent"
 	"kuorum/internal/cluster"
+	"kuorum/internal/component"
 	"kuorum/internal/endpoint"
 	"kuorum/internal/fault"
 	"kuorum/internal/host"
+	"kuorum/internal/priority"
 	"kuorum/internal/supervise"
 )
 
@@ -48,6 +50,7 @@ type daemon struct {
 
 	balancer *endpoint.Balancer
 	faults   *fault.Keeper
+	priority *priority.Keeper
 	changing sync.Mutex // one machine comes or goes at a time
 
 	mu       sync.Mutex
@@ -105,7 +108,8 @@ func (s Store) prepare(ctx context.Context, name, bundle string, log *slog.Logge
 		return nil, nil, err
 	}
 	d := &daemon{lab: l, log: log, stop: make(chan struct{})}
-	if d.faults, err = fault.Open(l.path("faults.jsonl"), d, fault.Load, log); err != nil {
+	d.priority = priority.New(func(machine string) priority.Group { return host.NewCgroup(hierarchies, l.cgroupPath(machine)) })
+	if d.faults, err = fault.Open(l.path("faults.jsonl"), d, d.cut, log); err != nil {
 		return nil, nil, err
 	}
 	for _, n := range l.Spec.Spec.Nodes {
@@ -164,6 +168,21 @@ func makeSwitch(l *Lab) error {
 	return host.ProbeLinks(l.Spec.Spec.Network.Backend)
 }
 
+// cut is the lab's fault.Switch.
+func (d *daemon) cut(ctx context.Context, faults []fault.Fault) error {
+	if err := fault.Load(ctx, fault.Rules(faults, d.Ports())); err != nil {
+		return err
+	}
+	var members []string
+	for _, m := range d.list() {
+		if m.etcd {
+			members = append(members, m.Node.Name)
+		}
+	}
+	d.priority.Lower(fault.Minority(faults, members, component.PortEtcdPeer))
+	return nil
+}
+
 func listenControl(ctx context.Context, l *Lab) (net.Listener, error) {
 	path := l.path(controlSocket)
 	if err := os.Remove(path); err != nil && !errors.Is(err, os.ErrNotExist) {
@@ -193,10 +212,12 @@ func (d *daemon) run(ctx context.Context, control net.Listener) error {
 	})
 	group.Go(func() error { return d.forward(inner) })
 	group.Go(func() error { return d.relayImages(inner) })
-	group.Go(func() error {
-		d.faults.Run(inner)
-		return nil
-	})
+	for _, keep := range []func(context.Context){d.faults.Run, d.priority.Run} {
+		group.Go(func() error {
+			keep(inner)
+			return nil
+		})
+	}
 	group.Go(func() error {
 		logs := []string{d.lab.path("lab.log")}
 		for _, m := range d.list() {

@@ -63,6 +63,7 @@ type Machine struct {
 	port  string // its end of the cable at the switch
 	mtu   int
 	group *host.Cgroup
+	etcd  bool // it has a member
 	exe   string
 	log   string
 	// whenOff, if there is one, is told each time that the machine has gone off.
@@ -387,6 +388,7 @@ func newMachine(l *Lab, node cluster.Node, hierarchies []host.Hierarchy) (*Machi
 		port:  portName(address),
 		mtu:   l.Spec.Spec.Network.MTU,
 		group: host.NewCgroup(hierarchies, l.cgroupPath(node.Name)),
+		etcd:  l.Spec.HasMember(node),
 		exe:   l.exe,
 		log:   filepath.Join(dir, ConsoleLog),
 		since: time.Now(),

@@ -202,7 +202,33 @@ func (l *lab) pauseFaults(t *testing.T) {
 	l.awaitReady(t)
 }
 
-// cutLeader: the other two elect one of theirs and write, the old one cannot.
+// awaitIdle waits until just these machines get only the processor time that others leave, where the kernel can do that.
+func (l *lab) awaitIdle(t *testing.T, want ...string) {
+	t.Helper()
+	var files []string
+	for _, mount := range []string{"/sys/fs/cgroup", "/sys/fs/cgroup/cpu"} {
+		found, _ := filepath.Glob(filepath.Join(mount, "kuorum", l.name+"-*", "*", "cpu.idle"))
+		files = append(files, found...)
+	}
+	if files == nil {
+		t.Log("this kernel has no idle groups")
+		return
+	}
+	eventually(t, 15*time.Second, func() error {
+		var idle []string
+		for _, file := range files {
+			if text, _ := os.ReadFile(file); string(text) == "1\n" {
+				idle = append(idle, filepath.Base(filepath.Dir(file)))
+			}
+		}
+		if !slices.Equal(idle, want) {
+			return fmt.Errorf("%q stand back, want %q", idle, want)
+		}
+		return nil
+	})
+}
+
+// cutLeader: the other two elect one of theirs and write, the old one cannot, and leaves them the processors.
 func (l *lab) cutLeader(t *testing.T) {
 	l.awaitReady(t)
 	old := l.awaitEtcd(t, "healthy").Leader
@@ -218,6 +244,7 @@ func (l *lab) cutLeader(t *testing.T) {
 		}
 		return nil
 	})
+	l.awaitIdle(t, old)
 	put := func(node, value string) result {
 		return l.tryOn(t, node, "kuorum", "etcdctl", "--command-timeout=3s", "put", "/fault-test", value)
 	}
@@ -235,6 +262,7 @@ func (l *lab) cutLeader(t *testing.T) {
 	if got := l.on(t, old, "kuorum", "etcdctl", "get", "--print-value-only", "/fault-test"); strings.TrimSpace(got) != "majority" {
 		t.Errorf("%s reads %q", old, got)
 	}
+	l.awaitIdle(t)
 	l.awaitReady(t)
 }
 
