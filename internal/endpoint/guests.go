@@ -49,6 +49,9 @@ func (k *keeper) react(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
+		case <-k.parted:
+			sending.Go(func() { k.tickleOwn(ctx) })
+			continue
 		case <-k.turned:
 		}
 		var moved []*tickle.Others
@@ -72,6 +75,16 @@ func (k *keeper) react(ctx context.Context) {
 		for _, clients := range moved {
 			sending.Go(func() { k.tickle(ctx, clients) })
 		}
+	}
+}
+
+// tickleOwn is for a machine that has lost the others. They call its clients back, and do not know of the connections
+// that these have made here meanwhile. The second time is for those that were made during the first.
+func (k *keeper) tickleOwn(ctx context.Context) {
+	for range 2 {
+		var own tickle.Others
+		own.Remember(k.front.Addr(), k.clients.Now())
+		k.tickle(ctx, &own)
 	}
 }
 
@@ -102,7 +115,7 @@ func (k *keeper) tickle(ctx context.Context, clients *tickle.Others) {
 		k.log.WarnContext(ctx, "not all clients of the virtual IP could be told that it has moved", "failures", r.Failed, "last_error", err)
 	}
 	if r.Clients > 0 {
-		k.log.InfoContext(ctx, "told clients that the virtual IP has moved", "clients", r.Clients)
+		k.log.InfoContext(ctx, "had clients find out where the virtual IP is", "clients", r.Clients)
 	}
 }
 

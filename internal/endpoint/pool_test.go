@@ -232,27 +232,45 @@ func TestOutlook(t *testing.T) {
 	}
 	fine, hangs, away := backend{verdict: ready}, backend{verdict: lost}, backend{lost, true}
 	for name, c := range map[string]struct {
-		backends   []backend
-		lit, apart bool
+		backends []backend
+		lit      bool
+		reach    reach
 	}{
-		"all are well":          {[]backend{fine, fine, fine}, true, false},
-		"one of three is away":  {[]backend{fine, fine, away}, true, false},
-		"two of three hang":     {[]backend{fine, hangs, hangs}, true, false},
-		"two of three are away": {[]backend{fine, away, away}, true, true},
-		"one of two is away":    {[]backend{fine, away}, true, false},
-		"two of five are away":  {[]backend{fine, away, fine, away, fine}, true, false},
-		"nothing works":         {[]backend{hangs, hangs, away}, false, false},
-		"three of five are":     {[]backend{fine, away, away, away, fine}, true, true},
-		"a server alone":        {[]backend{fine}, true, false},
+		"all are well":          {[]backend{fine, fine, fine}, true, reachAll},
+		"one of three is away":  {[]backend{fine, fine, away}, true, reachMost},
+		"two of three hang":     {[]backend{fine, hangs, hangs}, true, reachAll},
+		"two of three are away": {[]backend{fine, away, away}, true, reachFew},
+		"one of two is away":    {[]backend{fine, away}, true, reachSome},
+		"two of five are away":  {[]backend{fine, away, fine, away, fine}, true, reachMost},
+		"nothing works":         {[]backend{hangs, hangs, away}, false, reachMost},
+		"three of five are":     {[]backend{fine, away, away, away, fine}, true, reachFew},
+		"a server alone":        {[]backend{fine}, true, reachAll},
 	} {
 		p := fakePool(len(c.backends))
 		for i, m := range p.members {
 			m.away.Store(c.backends[i].away)
 			p.record(t.Context(), m, result{verdict: c.backends[i].verdict})
 		}
-		if lit, apart := p.outlook(); lit != c.lit || apart != c.apart {
-			t.Errorf("%s: lit is %v, apart is %v", name, lit, apart)
+		if lit, r := p.outlook(); lit != c.lit || r != c.reach {
+			t.Errorf("%s: lit is %v, the reach is %v", name, lit, r)
 		}
+	}
+}
+
+func TestMajorityIsNotAssumed(t *testing.T) {
+	p, cut := fakePool(3), time.Now()
+	for _, m := range p.members {
+		p.record(t.Context(), m, result{verdict: ready, begun: cut.Add(-time.Millisecond)})
+	}
+	p.members[0].away.Store(true)
+	for i, v := range []verdict{lost, ready, ready} {
+		if _, r := p.outlook(); r != reachSome {
+			t.Errorf("after %d checks the reach is %v", i, r)
+		}
+		p.record(t.Context(), p.members[i], result{verdict: v, begun: cut})
+	}
+	if _, r := p.outlook(); r != reachMost {
+		t.Errorf("two have answered since, and the reach is %v", r)
 	}
 }
 

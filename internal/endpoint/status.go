@@ -51,21 +51,47 @@ func (p *pool) status() []BackendStatus {
 // etcd elects, or a disk that they share stands still. What lasts longer may be this machine's own.
 const commonFor = 10 * time.Second
 
+// reach is how many machines of API servers answer, if only by their kernels.
+type reach int
+
+const (
+	reachAll  reach = iota
+	reachMost       // a quorum has answered since the others were lost
+	reachSome       // neither these nor those are known to be one
+	reachFew        // those that do not may be a quorum together, without this one
+)
+
+// reach needs the mutex. A machine that is cut off loses the others one by one, and must not take itself for the majority in between.
+func (p *pool) reach() reach {
+	away := slices.DeleteFunc(slices.Clone(p.members), func(m *member) bool { return !m.away.Load() })
+	answered := 0
+	for _, m := range p.members {
+		if !slices.ContainsFunc(away, func(a *member) bool { return a == m || a.state != Down || m.heard.Before(a.missed) }) {
+			answered++
+		}
+	}
+	switch quorum := cluster.Quorum(len(p.members)); {
+	case len(away) == 0:
+		return reachAll
+	case len(away) >= quorum:
+		return reachFew
+	case answered >= quorum:
+		return reachMost
+	}
+	return reachSome
+}
+
 // outlook is how the API servers look from here. lit: a client would be led to one that works, or no other balancer
-// would do better: they have more to do than they can, or all are in trouble. apart: the machines of so many do not
-// answer that they may be a quorum together, without this one.
-func (p *pool) outlook() (lit, apart bool) {
+// would do better: they have more to do than they can, or all are in trouble.
+func (p *pool) outlook() (lit bool, r reach) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	away, common := 0, time.Since(p.dimmed) < commonFor
+	r, common := p.reach(), time.Since(p.dimmed) < commonFor
 	for _, m := range p.members {
-		if m.away.Load() {
-			away++
-		}
 		common = common && m.state != Refused
 		lit = lit || m.serves()
 	}
-	return lit || common && away == 0, away >= cluster.Quorum(len(p.members))
+	return lit || common && r == reachAll, r
 }
 
 // reached tells whether a backend serves.

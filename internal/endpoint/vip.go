@@ -34,6 +34,7 @@ type keeper struct {
 	others  tickle.Others   // whom the peers serve there
 	turned  chan struct{}   // one waits there when the address has come or gone
 	gone    atomic.Bool     // it has, since react looked last
+	parted  chan struct{}   // one waits there when this machine has lost most others
 	open    func() (tickler, error)
 	history *ledger.File[cluster.VIPChange] // nil: nowhere
 	turns   chan vrrp.Change                // that history does not have yet
@@ -50,10 +51,11 @@ type keeper struct {
 	side   atomic.Pointer[handover.Side]
 	moving sync.Mutex // while the address is being moved by order
 
-	mu       sync.Mutex
-	cfg      VIP
-	impaired bool
-	runner   *vrrp.Runner // nil until there is one
+	mu        sync.Mutex
+	cfg       VIP
+	impaired  bool
+	contested bool
+	runner    *vrrp.Runner // nil until there is one
 }
 
 // tickler is a host.Tickler, but for tests.
@@ -67,7 +69,7 @@ type tickler interface {
 func newKeeper(cfg VIP, log *slog.Logger) *keeper {
 	k := &keeper{
 		cfg: cfg, log: log, impaired: true, clients: tickle.NewClients(), turned: make(chan struct{}, 1),
-		open: func() (tickler, error) { return host.OpenTickler() }, turns: make(chan vrrp.Change, 64),
+		open: func() (tickler, error) { return host.OpenTickler() }, turns: make(chan vrrp.Change, 64), parted: make(chan struct{}, 1),
 	}
 	k.side.Store(new(handover.Side))
 	if cfg.History != "" {
@@ -79,7 +81,7 @@ func newKeeper(cfg VIP, log *slog.Logger) *keeper {
 // run takes part in keeping the address until ctx is done. Where that has moved in order
 // and left connections here it returns when serving is done as well. Without a virtual IP
 // a balancer is worth a lot still, so what fails here is logged, and tried again.
-func (k *keeper) run(ctx, serving context.Context, outlook func() (lit, apart bool)) {
+func (k *keeper) run(ctx, serving context.Context, outlook func() (lit bool, r reach)) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(serving, cancel)()
@@ -137,6 +139,7 @@ func (k *keeper) takePart(ctx, serving context.Context) error {
 	}
 	k.mu.Lock()
 	runner.SetImpaired(k.impaired)
+	runner.SetContested(k.contested)
 	k.runner = runner
 	k.side.Store(side)
 	if now, err := k.cfg.router(); err == nil { // it may have changed meanwhile
@@ -239,21 +242,25 @@ func (k *keeper) watch(ln net.Listener) {
 // while. One that is apart from the others for so long that one of them has taken the
 // address is impaired until it has heard that: it would take it back, and end all
 // connections once more.
-func (k *keeper) follow(ctx context.Context, outlook func() (lit, apart bool)) {
+func (k *keeper) follow(ctx context.Context, outlook func() (lit bool, r reach)) {
 	// What is away has been so for at least resending when it is known.
 	silence := max(listenInterval, 3*time.Duration(k.config().Interval)-resending)
 	seen, together := time.Now(), time.Now() // the last light, or the start; and the last time not apart
 	var alone time.Time                      // for the last time
 	beat(ctx, func() {
 		now := time.Now()
-		lit, apart := outlook()
+		lit, r := outlook()
+		k.setContested(r == reachMost)
 		if lit {
 			seen = now
 		}
-		if !apart {
+		if r != reachFew {
 			together = now
 		}
 		if now.Sub(together) >= silence {
+			if now.Sub(alone) >= reunion {
+				signal(k.parted)
+			}
 			alone = now
 		}
 		switch {
@@ -275,6 +282,15 @@ func (k *keeper) setImpaired(impaired bool) { //nolint:revive // a state, not a 
 	if k.runner != nil {
 		k.runner.SetImpaired(impaired)
 	}
+}
+
+func (k *keeper) setContested(contested bool) { //nolint:revive // as above
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if k.contested != contested && k.runner != nil {
+		k.runner.SetContested(contested)
+	}
+	k.contested = contested
 }
 
 // replace takes over what may change while it runs.

@@ -86,7 +86,9 @@ func TestKeeperFollowsTheBalancer(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 8*time.Second)
 		defer cancel()
 		apart := func(at time.Duration) bool { return at >= 6*time.Second && at < 6300*time.Millisecond }
-		go k.follow(ctx, func() (bool, bool) { return !dark(time.Since(start)), apart(time.Since(start)) })
+		go k.follow(ctx, func() (bool, reach) {
+			return !dark(time.Since(start)), map[bool]reach{true: reachFew}[apart(time.Since(start))]
+		})
 		for _, step := range []struct {
 			at   time.Duration
 			want bool
@@ -290,6 +292,24 @@ func TestClientsWhenTheAddressTurns(t *testing.T) {
 		out.expect(t, "the address has gone", k.front, false, mine)
 		cancel()
 		all.Wait()
+	})
+}
+
+// TestClientsOfAMinorityLookAgain: they are tickled when their server has lost the others, and not for as long as it has.
+func TestClientsOfAMinorityLookAgain(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		k := newKeeper(testVIP(), slog.New(slog.DiscardHandler))
+		k.front = netip.MustParseAddrPort("198.18.0.254:6443")
+		out := &notes{holder: &pocket{}, sent: map[netip.AddrPort]int{}}
+		k.open = func() (tickler, error) { return out, nil }
+		go k.react(t.Context())
+		go k.follow(t.Context(), func() (bool, reach) { return true, reachFew })
+		<-time.After(300 * time.Millisecond)
+		late := netip.MustParseAddrPort("192.0.2.2:40000")
+		k.clients.Add(late, stub{out.holder, make(chan bool, 1)})
+		<-time.After(time.Minute)
+		synctest.Wait()
+		out.expect(t, "the others are lost", k.front, false, late)
 	})
 }
 

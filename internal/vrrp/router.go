@@ -86,6 +86,7 @@ type router struct {
 	sent      time.Time // the last advertisement
 	announced time.Time
 	move      *move // a hand-over under way
+	overrules int   // for so many advertisements more
 
 	// As a backup.
 	heard    time.Time     // the last advertisement that held this router back, or since when it waits
@@ -94,6 +95,8 @@ type router struct {
 	leader   netip.Addr    // who advertised last; unknown after it has resigned
 	priority uint8         // of leader
 	resigned netip.Addr    // who did last, since this router became a backup
+
+	rivalry rivalry
 
 	// listening is set after a timer fired so late that this process must have
 	// been stopped: what others have sent meanwhile is heard first.
@@ -109,6 +112,9 @@ type move struct {
 func (r *router) own() uint8 {
 	if r.impaired {
 		return r.base - band
+	}
+	if r.overrules > 0 {
+		return overruling
 	}
 	return r.base
 }
@@ -142,7 +148,7 @@ func (r *router) wait(at time.Time, why Change) []action {
 		}
 		actions = append(actions, action{do: actTell, tell: func() { asked.done(why.Peer, wrong) }})
 	}
-	r.state, r.move, r.listening = Backup, nil, false
+	r.state, r.move, r.listening, r.overrules = Backup, nil, false, 0
 	r.heard, r.theirs, r.hurry = at, r.interval, time.Time{}
 	r.leader, r.priority, r.resigned = netip.Addr{}, 0, netip.Addr{}
 	r.watch()
@@ -171,13 +177,14 @@ func (r *router) watch() {
 }
 
 // wake gives the addresses up if this process slept so long as the active one
-// that another has taken them: before anything else is done or sent.
+// that another has taken them: before anything else is done or sent. An impaired one
+// keeps them until it hears that: if it is cut off it would take them anew, and tell the neighbours so.
 func (r *router) wake(at time.Time) []action { return r.wakeAs(r.state, at) }
 
 // wakeAs is wake for a router that was not active until a moment ago.
 func (r *router) wakeAs(was State, at time.Time) []action {
 	late := at.Sub(r.sent) - r.interval
-	if r.state != Active || late <= r.down(r.interval) {
+	if r.state != Active || late <= r.down(r.interval) || was == Active && r.impaired {
 		return nil
 	}
 	return r.wait(at, Change{From: was, Reason: fmt.Sprintf("was stopped for %v: another may have taken over", late.Round(time.Millisecond))})
@@ -223,8 +230,7 @@ func (r *router) timer(at time.Time) []action {
 	return append(actions, r.takeOver(at)...)
 }
 
-// takeOver sends first, so that another active one lets go before two have the
-// addresses.
+// takeOver is what a backup does whose time has come.
 func (r *router) takeOver(at time.Time) []action {
 	change := Change{At: at, From: r.state, To: Active, Peer: r.leader}
 	switch {
@@ -240,8 +246,14 @@ func (r *router) takeOver(at time.Time) []action {
 		change.Silent = true
 		change.Reason = fmt.Sprintf("heard nothing from the active router for %v", at.Sub(r.heard).Round(time.Millisecond))
 	}
-	r.state, r.announced, r.hurry = Active, at, time.Time{}
-	actions := r.send(at, r.own())
+	return r.activate(change)
+}
+
+// activate sends first, so that another active one lets go before two have the
+// addresses.
+func (r *router) activate(change Change) []action {
+	r.state, r.announced, r.hurry = Active, change.At, time.Time{}
+	actions := r.send(change.At, r.own())
 	return append(actions, action{do: actTake}, action{do: actAnnounce}, action{do: actRecord, change: change})
 }
 
@@ -254,6 +266,7 @@ func (r *router) send(at time.Time, priority uint8) []action {
 // advertise is what an active router does each interval. A hand-over that is
 // still under way then has failed.
 func (r *router) advertise(at time.Time) []action {
+	r.overrules = max(r.overrules-1, 0)
 	actions := r.send(at, r.own())
 	if r.move == nil {
 		return actions
@@ -267,9 +280,12 @@ func (r *router) advertise(at time.Time) []action {
 // hear is an advertisement of this virtual router's from another one.
 func (r *router) hear(at time.Time, from netip.Addr, ad Advertisement) []action {
 	actions := r.wake(at)
+	r.witness(at, from, ad)
 	switch r.state {
 	case Backup:
+		before := r.leader
 		r.follow(at, from, ad)
+		actions = append(actions, r.overrule(at, before, from)...)
 	case Active:
 		actions = append(actions, r.contend(at, from, ad)...)
 	case Initialize:

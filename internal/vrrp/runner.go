@@ -59,6 +59,8 @@ type Runner struct {
 	renew    time.Time   // when they will be taken again, in case somebody has removed them; or zero
 	gone     error       // the wire's link is, and Run ends soon
 	status   Status
+
+	contested bool // see SetContested
 }
 
 // New makes a virtual router that takes no part before Run. observe, which may
@@ -329,15 +331,11 @@ func (r *Runner) taken(was State, err error) []action {
 		return nil
 	}
 	r.retry, r.renew = time.Time{}, now.Add(time.Second)
-	if was == Active && len(r.announce) == 0 && now.Sub(r.told) >= reminder {
-		r.told, r.announce = now, []time.Time{now}
+	if was == Active {
+		r.remind(now)
 	}
 	return nil
 }
-
-// reminder is how often the neighbours are told where the addresses are while they stay. A machine whose processes
-// stand still has them as well, and its kernel answers those who ask for the first time.
-const reminder = 10 * time.Second
 
 // giveUp is tried again until it works: addresses at two places are worse than
 // at none.

@@ -292,8 +292,10 @@ func TestAnnouncements(t *testing.T) {
 		}
 		p.runners[0].SetImpaired(true)
 		p.after(100*time.Millisecond, 1)
-		p.runners[1].SetImpaired(true)
 		p.runners[0].SetImpaired(false)
+		if err := p.runners[1].Move(p.t.Context(), addr(1)); err != nil {
+			t.Error(err)
+		}
 		p.after(2*time.Second, 0)
 		if n := len(p.hands[1].announced); n != 2 && n != 3 {
 			t.Errorf("the other announced %d times", n)
@@ -440,7 +442,8 @@ func TestPeersChange(t *testing.T) {
 		if err := p.runners[0].SetPeers([]netip.Addr{addr(2)}, 101); err != nil {
 			t.Error(err)
 		}
-		p.after(time.Second, 0, 2)
+		p.after(500*time.Millisecond, 0, 2)
+		p.after(time.Second, 1) // which hears both
 		if got := p.runners[0].Status(); got.Dropped[DropStranger] == 0 || len(got.Dropped) != 1 {
 			t.Errorf("it dropped %v", got.Dropped)
 		}

@@ -21,7 +21,7 @@ type world struct {
 	random *rand.Rand
 	now    time.Time
 	nodes  []*node
-	deaf   bool // what is sent is lost
+	lost   func(from, to int) bool // what is sent that way; nil: nothing
 	mail   []letter
 	none   time.Duration // how long no awake router was active, in all
 	// twice is how long, at the longest, any two awake ones that hear each other were; pairs are those that are.
@@ -75,7 +75,7 @@ func (w *world) do(n *node, actions []action) {
 
 func (w *world) post(n *node, a action) {
 	for _, other := range w.nodes {
-		if w.deaf || other == n || other.dead || other.side != n.side || !n.multicast && a.to.IsValid() && a.to != other.source {
+		if w.lost != nil && w.lost(n.number, other.number) || other == n || other.dead || other.side != n.side || !n.multicast && a.to.IsValid() && a.to != other.source {
 			continue
 		}
 		delay := time.Duration(w.random.Int64N(int64(simDelay))) + 1
@@ -152,6 +152,14 @@ func (w *world) deliver(l letter) {
 // active are the routers that are awake and active.
 func (w *world) active() []*node {
 	return slices.DeleteFunc(slices.Clone(w.nodes), func(n *node) bool { return n.dead || n.frozen || n.state != Active })
+}
+
+// takes is how often anybody has taken the addresses.
+func (w *world) takes() (n int) {
+	for _, node := range w.nodes {
+		n += node.takes
+	}
+	return n
 }
 
 // thaw lets a frozen process go on: what waits for it comes in any order.
@@ -301,9 +309,9 @@ func faults() map[string]struct {
 			w.do(n, n.resign(w.now, to.source, func(netip.Addr, error) {}))
 		}, 0, simDelay},
 		"two advertisements are lost": {func(w *world, _ *node) {
-			w.deaf = true
+			w.lost = func(int, int) bool { return true }
 			w.run(2 * simInterval)
-			w.deaf = false
+			w.lost = nil
 		}, 0, 0},
 		"a restart of a backup": {func(w *world, n *node) { w.revive(w.nodes[(n.number+1)%len(w.nodes)]) }, 0, simDelay},
 	}
@@ -348,18 +356,12 @@ func TestImpairedStayQuiet(t *testing.T) {
 		w := newWorld(t, seed, 5, false, false)
 		w.calm()
 		first := w.one()
-		takes := func() (n int) {
-			for _, node := range w.nodes {
-				n += node.takes
-			}
-			return n
-		}
-		before := takes()
+		before := w.takes()
 		for _, i := range w.random.Perm(5) {
 			w.impair(w.nodes[i], true)
 		}
 		w.run(10 * time.Second)
-		if w.one() != first || takes() != before {
+		if w.one() != first || w.takes() != before {
 			w.fail("it moved")
 		}
 		healthy := w.nodes[(first.number+3)%5]
@@ -372,7 +374,7 @@ func TestImpairedStayQuiet(t *testing.T) {
 			w.impair(n, false)
 		}
 		w.run(10 * time.Second)
-		if w.one() != healthy || takes() != before+1 {
+		if w.one() != healthy || w.takes() != before+1 {
 			w.fail("it moved although the active router is healthy")
 		}
 	}

@@ -63,11 +63,17 @@ func others(name string) []string {
 // switchRules are the packet filters of the lab's switch.
 func (l *lab) switchRules(t *testing.T) string {
 	t.Helper()
+	return l.onSwitch(t, "nft", "list", "ruleset")
+}
+
+// onSwitch runs a command in the network of the lab's switch, which no cut between machines parts from any.
+func (l *lab) onSwitch(t *testing.T, command ...string) string {
+	t.Helper()
 	pid, err := os.ReadFile(filepath.Join(tests.dir, "labs", l.name, "lab.pid"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	out, err := exec.CommandContext(t.Context(), "nsenter", "-t", strings.TrimSpace(string(pid)), "-n", "nft", "list", "ruleset").CombinedOutput()
+	out, err := exec.CommandContext(t.Context(), "nsenter", append([]string{"-t", strings.TrimSpace(string(pid)), "-n"}, command...)...).CombinedOutput()
 	if err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}

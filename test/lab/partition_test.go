@@ -63,6 +63,7 @@ func (l *lab) part(t *testing.T, p parting) {
 	l.holder(t, "cp1", "cp2", "cp3")
 	leader := l.awaitEtcd(t, "healthy").Leader
 	rest := others(leader)
+	l.run(t, "leader", "move", "vip", leader)
 	before := l.leads(t)["etcd"].Term
 	w, end := l.underWrites(t, "part")
 	w.patience = 15 * time.Second // etcd's own timers, and a busy host
@@ -78,16 +79,16 @@ func (l *lab) part(t *testing.T, p parting) {
 		}
 	}
 	majority := slices.DeleteFunc([]string{"cp1", "cp2", "cp3"}, func(name string) bool { return slices.Contains(minority, name) })
-	if minority == nil {
-		majority = nil // two that do not see each other may both have it, or all see all
-	}
 	for _, side := range [][]string{minority, majority} {
 		eventually(t, 5*time.Second, func() error {
 			if has := l.holders(t, side...); len(has) > 1 {
-				return fmt.Errorf("the virtual IP is at %q, which see each other", has)
+				return fmt.Errorf("the virtual IP is at %q, which are of one side", has)
 			}
 			return nil
 		})
+	}
+	if wrong := l.holders(t, minority...); len(wrong) > 0 && len(l.holders(t, majority...)) > 0 {
+		l.calledBack(t, wrong[0])
 	}
 	l.run(t, "fault", "heal", "--all")
 	l.awaitReady(t)
@@ -98,6 +99,22 @@ func (l *lab) part(t *testing.T, p parting) {
 		t.Errorf("it cost %d elections", after-before)
 	}
 	t.Logf("writes stopped for %v at most", w.gap.Round(10*time.Millisecond))
+}
+
+// calledBack misleads a neighbour that reaches both sides, as the answer of a holder without a quorum does. Twice: a usual reminder may come by chance.
+func (l *lab) calledBack(t *testing.T, wrong string) {
+	t.Helper()
+	hardware := strings.Fields(l.on(t, wrong, "ip", "-brief", "link", "show", "dev", "eth0"))[2]
+	link := strings.Fields(l.onSwitch(t, "ip", "route", "get", virtualIP))[2]
+	for range 2 {
+		l.onSwitch(t, "ip", "neighbour", "replace", virtualIP, "dev", link, "lladdr", hardware, "nud", "reachable")
+		eventually(t, 5*time.Second, func() error {
+			if strings.Contains(l.onSwitch(t, "ip", "neighbour", "show", virtualIP), hardware) {
+				return fmt.Errorf("clients of the virtual IP stay with %s, which has no quorum", wrong)
+			}
+			return nil
+		})
+	}
 }
 
 // TestFlappingLink: a server whose link comes and goes every second, for a minute,
