@@ -4,7 +4,7 @@
 // scheduler lead. Probes start every 5 ms, writes every 10 and new connections every
 // 50, from the machines' own network.
 //
-//	go run ./bench/failover [-n 5] [-rounds 2] [-faults kill,freeze,cut,api-kill,api-freeze,etcd-freeze,move,roll,burst] [-systems kuorum,guide,tuned] [-seen FILE]
+//	go run ./bench/failover [-n 5] [-rounds 2] [-faults kill,freeze,cut,split,split-other,split-pair,api-kill,api-freeze,etcd-freeze,move,roll,burst] [-systems kuorum,guide,tuned] [-seen FILE]
 //
 // Fifty tries take hours. With -seen each is kept in FILE as it ends, and the table is of all
 // that the file has: those of earlier calls count.
@@ -242,10 +242,22 @@ func once(words ...string) func(string) [][]string {
 	}
 }
 
+// split is a cut between sides, a format of the victim and the two others.
+func split(sides string) func(string) [][]string {
+	return func(victim string) [][]string {
+		rest := others(victim)
+		return [][]string{{"fault", "cut", fmt.Sprintf(sides, victim, rest[0], rest[1])}}
+	}
+}
+
+func others(victim string) []string {
+	return slices.DeleteFunc(servers(), func(n string) bool { return n == victim })
+}
+
 // everyServer is rebooted in order, the victim first, each when the one before is back.
 func everyServer(victim string) [][]string {
 	var orders [][]string
-	for _, name := range append([]string{victim}, slices.DeleteFunc(servers(), func(n string) bool { return n == victim })...) {
+	for _, name := range append([]string{victim}, others(victim)...) {
 		orders = append(orders, []string{"lab", "reboot", name}, []string{"status", "--wait", "--brief", "--timeout", "2m"})
 	}
 	return orders
@@ -268,6 +280,10 @@ func allFaults() []fault {
 		{name: "kill", text: "its power is cut", orders: once("fault", "kill", "%s"), off: true, length: func(s system) time.Duration { return max(s.slow/5, 6*time.Second) }},
 		{name: "freeze", text: "it freezes", orders: once("fault", "pause", "%s"), length: func(s system) time.Duration { return cmp.Or(s.slow, 6*time.Second) }},
 		{name: "cut", text: "its cable is cut", orders: once("fault", "cut", "%s"), length: func(s system) time.Duration { return cmp.Or(s.slow, 6*time.Second) }},
+		// Clients reach both sides. They look on until each holder has reminded them of the address.
+		{name: "split", text: "it is parted from the other servers", orders: split("%[1]s|%[2]s,%[3]s"), length: func(s system) time.Duration { return cmp.Or(s.slow, 14*time.Second) }},
+		{name: "split-other", text: "another server is parted from the rest", orders: split("%[2]s|%[1]s,%[3]s"), length: func(s system) time.Duration { return cmp.Or(s.slow, 14*time.Second) }},
+		{name: "split-pair", text: "it is parted from one server, and both see the third", orders: split("%[1]s|%[2]s"), length: func(s system) time.Duration { return cmp.Or(s.slow, 14*time.Second) }},
 		{name: "api-kill", text: "its API server is killed", orders: once("fault", "kill", "%s/kube-apiserver"), length: func(s system) time.Duration { return cmp.Or(s.slow/2, 6*time.Second) }},
 		{name: "api-freeze", text: "its API server freezes", orders: once("fault", "pause", "%s/kube-apiserver"), length: func(s system) time.Duration { return cmp.Or(s.slow, 6*time.Second) }},
 		{name: "etcd-freeze", text: "its etcd freezes, and its API server is not ready", orders: once("fault", "pause", "%s/etcd"), length: func(s system) time.Duration { return cmp.Or(s.slow, 10*time.Second) }},
