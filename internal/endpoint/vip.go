@@ -51,11 +51,11 @@ type keeper struct {
 	side   atomic.Pointer[handover.Side]
 	moving sync.Mutex // while the address is being moved by order
 
-	mu        sync.Mutex
-	cfg       VIP
-	impaired  bool
-	contested bool
-	runner    *vrrp.Runner // nil until there is one
+	mu       sync.Mutex
+	cfg      VIP
+	impaired bool
+	stands   vrrp.Side
+	runner   *vrrp.Runner // nil until there is one
 }
 
 // tickler is a host.Tickler, but for tests.
@@ -139,7 +139,7 @@ func (k *keeper) takePart(ctx, serving context.Context) error {
 	}
 	k.mu.Lock()
 	runner.SetImpaired(k.impaired)
-	runner.SetContested(k.contested)
+	runner.SetSide(k.stands)
 	k.runner = runner
 	k.side.Store(side)
 	if now, err := k.cfg.router(); err == nil { // it may have changed meanwhile
@@ -250,7 +250,6 @@ func (k *keeper) follow(ctx context.Context, outlook func() (lit bool, r reach))
 	beat(ctx, func() {
 		now := time.Now()
 		lit, r := outlook()
-		k.setContested(r == reachMost)
 		if lit {
 			seen = now
 		}
@@ -258,9 +257,6 @@ func (k *keeper) follow(ctx context.Context, outlook func() (lit bool, r reach))
 			together = now
 		}
 		if now.Sub(together) >= silence {
-			if now.Sub(alone) >= reunion {
-				signal(k.parted)
-			}
 			alone = now
 		}
 		switch {
@@ -268,6 +264,14 @@ func (k *keeper) follow(ctx context.Context, outlook func() (lit bool, r reach))
 			k.setImpaired(true)
 		case lit:
 			k.setImpaired(false)
+		}
+		switch {
+		case now.Sub(alone) < reunion:
+			k.setSide(vrrp.Minority)
+		case r == reachMost:
+			k.setSide(vrrp.Majority)
+		default:
+			k.setSide(vrrp.Neither)
 		}
 	})
 }
@@ -284,13 +288,19 @@ func (k *keeper) setImpaired(impaired bool) { //nolint:revive // a state, not a 
 	}
 }
 
-func (k *keeper) setContested(contested bool) { //nolint:revive // as above
+func (k *keeper) setSide(side vrrp.Side) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if k.contested != contested && k.runner != nil {
-		k.runner.SetContested(contested)
+	if k.stands == side {
+		return
 	}
-	k.contested = contested
+	k.stands = side
+	if k.runner != nil {
+		k.runner.SetSide(side)
+	}
+	if side == vrrp.Minority {
+		signal(k.parted)
+	}
 }
 
 // replace takes over what may change while it runs.

@@ -50,13 +50,8 @@ func (r *Runner) command(see func(time.Time) []action) {
 // SetImpaired says whether this machine would serve clients worse than others. An impaired
 // router leaves the addresses to a healthy one, at once. Who calls it decides how
 // long a failure must last to count.
-func (r *Runner) SetImpaired(impaired bool) { //nolint:revive // a state, not a switch between two functions
-	r.command(func(now time.Time) []action {
-		if impaired && !r.router.impaired {
-			r.announce = nil // see remind
-		}
-		return r.router.setPriority(now, r.router.base, impaired)
-	})
+func (r *Runner) SetImpaired(impaired bool) {
+	r.command(func(now time.Time) []action { return r.router.setPriority(now, r.router.base, impaired) })
 }
 
 // SetPeers gives the router other peers, and the priority that it has among
@@ -123,9 +118,8 @@ func (r *Runner) Move(ctx context.Context, to netip.Addr) error {
 // addresses stay.
 func (r *router) setPriority(at time.Time, base uint8, impaired bool) []action {
 	before := r.own()
-	actions := r.wake(at)
 	r.base, r.impaired = base, impaired
-	actions = append(actions, r.wake(at)...) // it has slept, and was healthy or is now
+	actions := r.wake(at)
 	switch {
 	case r.own() == before:
 	case r.state == Active && r.move == nil && !r.listening:

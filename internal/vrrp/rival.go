@@ -65,28 +65,45 @@ func (r *router) overrule(at time.Time, one, other netip.Addr) []action {
 	return r.activate(Change{At: at, From: Backup, To: Active, Peer: other, Reason: fmt.Sprintf("%s and %s are both active: they do not hear each other", one, other)})
 }
 
-// SetContested says whether a router that cannot be heard may be active too, with less right. While that is so, an
-// active router that is healthy tells the neighbours every second where the addresses are, and at first more often.
-func (r *Runner) SetContested(contested bool) { //nolint:revive // a state, not a switch between two functions
+// Side is where a router is while others cannot be reached, who may be active too.
+type Side int
+
+// The sides, and when an active router tells the neighbours again where the addresses are.
+const (
+	Neither  Side = iota // all are reached, or it is not known: at each reminder
+	Majority             // every second if it is healthy, and at first more often
+	Minority             // never
+)
+
+// SetSide says where this router is from now on.
+func (r *Runner) SetSide(side Side) {
 	r.command(func(now time.Time) []action {
-		if contested && !r.contested && r.router.state == Active && !r.router.impaired {
+		if side == r.router.side {
+			return nil
+		}
+		r.router.side = side
+		switch {
+		case side == Minority:
+			r.announce = nil
+		case r.router.insists():
 			r.told, r.announce = now, nil
 			for after := time.Duration(0); after < insistFor; after += insistEvery {
 				r.announce = append(r.announce, now.Add(after))
 			}
 		}
-		r.contested = contested
 		return nil
 	})
 }
+
+func (r *router) insists() bool { return r.side == Majority && r.state == Active && !r.impaired }
 
 // reminder is how often the neighbours are told where the addresses are while they stay. A machine whose processes
 // stand still has them as well, and its kernel answers those who ask for the first time.
 const reminder = 10 * time.Second
 
-// remind is called each second by an active router. An impaired one calls nobody away from a rival that it cannot hear.
+// remind is called each second by an active router.
 func (r *Runner) remind(now time.Time) {
-	if len(r.announce) == 0 && !r.router.impaired && (r.contested || now.Sub(r.told) >= reminder) {
+	if len(r.announce) == 0 && r.router.side != Minority && (r.router.insists() || now.Sub(r.told) >= reminder) {
 		r.told, r.announce = now, []time.Time{now}
 	}
 }

@@ -46,7 +46,7 @@ func TestBusyMinorityStaysQuiet(t *testing.T) {
 	w := newWorld(t, 1, 3, false, false)
 	w.calm()
 	n := w.one()
-	n.side = 1
+	n.side, n.router.side = 1, Minority
 	w.impair(n, true)
 	takes := n.takes
 	n.frozen = true
@@ -79,13 +79,14 @@ func TestWhoRemindsTheNeighbours(t *testing.T) {
 		p.hub.cut(p.wires[1], true)
 		p.after(700*time.Millisecond, 0, 1)
 		p.runners[1].SetImpaired(true)
+		p.runners[1].SetSide(Minority)
 		tells(1, time.Minute, 0, 0)
-		p.runners[0].SetContested(true)
+		p.runners[0].SetSide(Majority)
 		tells(0, insistFor, 9, 11)
 		tells(0, time.Minute, 59, 61)
-		p.runners[0].SetContested(false)
+		p.runners[0].SetSide(Neither)
 		tells(0, time.Minute, 5, 6)
-		p.runners[1].SetImpaired(false)
+		p.runners[1].SetSide(Neither) // impaired as it is, a frozen rival would be worse
 		tells(1, time.Second, 1, 1)
 	})
 }

@@ -77,6 +77,7 @@ type router struct {
 	multicast bool
 	base      uint8 // priority while healthy
 	impaired  bool
+	side      Side
 	peers     int // as far as is known
 
 	state State
@@ -177,14 +178,14 @@ func (r *router) watch() {
 }
 
 // wake gives the addresses up if this process slept so long as the active one
-// that another has taken them: before anything else is done or sent. An impaired one
-// keeps them until it hears that: if it is cut off it would take them anew, and tell the neighbours so.
+// that another has taken them: before anything else is done or sent. One of a minority
+// keeps them until it hears that: it would take them anew, and tell the neighbours so.
 func (r *router) wake(at time.Time) []action { return r.wakeAs(r.state, at) }
 
 // wakeAs is wake for a router that was not active until a moment ago.
 func (r *router) wakeAs(was State, at time.Time) []action {
 	late := at.Sub(r.sent) - r.interval
-	if r.state != Active || late <= r.down(r.interval) || was == Active && r.impaired {
+	if r.state != Active || late <= r.down(r.interval) || was == Active && r.side == Minority {
 		return nil
 	}
 	return r.wait(at, Change{From: was, Reason: fmt.Sprintf("was stopped for %v: another may have taken over", late.Round(time.Millisecond))})

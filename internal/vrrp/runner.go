@@ -59,8 +59,6 @@ type Runner struct {
 	renew    time.Time   // when they will be taken again, in case somebody has removed them; or zero
 	gone     error       // the wire's link is, and Run ends soon
 	status   Status
-
-	contested bool // see SetContested
 }
 
 // New makes a virtual router that takes no part before Run. observe, which may
