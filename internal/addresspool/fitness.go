@@ -46,6 +46,15 @@ type sight struct {
 	needed  bool // their holder is unfit: any rules are better
 }
 
+// side keeps a holder without the API from reminding the neighbours: it may be cut off from one that reaches all pods. None insists
+// as that of the virtual IP does: a whole pool each second would be too much.
+func (s sight) side() vrrp.Side {
+	if s.hasAPI {
+		return vrrp.Neither
+	}
+	return vrrp.Minority
+}
+
 // checkups are when a node was last found healthy, with the API, without it, and needed.
 type checkups struct{ healthy, withAPI, withoutAPI, needed time.Time }
 

@@ -115,6 +115,7 @@ func (p Place) takePart(ctx context.Context, repeaters vrrp.Repeaters, log *slog
 func (p Place) keepRank(ctx context.Context, runner *vrrp.Runner, log *slog.Logger) {
 	see := func() sight {
 		s := sight{healthy: allAnswer(ctx, p.Health), hasAPI: allAnswer(ctx, p.API)}
+		runner.SetSide(s.side())
 		router := runner.Status()
 		s.holds, s.needed = router.State == vrrp.Active, router.ActivePriority == unfitPriority
 		return s

@@ -286,3 +286,40 @@ func TestRealHolderWithoutRules(t *testing.T) {
 		}
 	}
 }
+
+// TestRealClientsStayWithTheAPI: a node that is parted from all others takes the addresses, since it cannot know that they
+// live. It must not call clients that reach both sides away again and again: most pods are beyond its reach.
+func TestRealClientsStayWithTheAPI(t *testing.T) {
+	const address, reminder = "10.77.0.100", 12 * time.Second // a little more than the routers'
+	sw := testnet.New(t)
+	s := &site{t: t, client: sw.Machine("client", "10.77.0.9/24"), all: []netip.Addr{netip.MustParseAddr(address)}}
+	with, without := sw.Machine("with", "10.77.0.11/24"), sw.Machine("without", "10.77.0.12/24")
+	for _, m := range []*testnet.Machine{with, without} {
+		sw.Run("bridge", "link", "set", "dev", m.Port, "isolated", "on")
+	}
+	s.client.Run("ip", "neighbour", "add", address, "dev", testnet.Link, "lladdr", "02:00:00:00:00:01", "nud", "stale")
+	s.join(with, Place{Own: netip.MustParseAddr("10.77.0.11"), Priority: 150})
+	s.holder()
+	s.join(without, Place{Own: netip.MustParseAddr("10.77.0.12"), Priority: 150, API: []string{"http://127.0.0.1:1"}})
+	if !s.turnsTo(without, reminder) {
+		t.Fatal("a node without the API that hears no other does not call the client")
+	}
+	if !s.turnsTo(with, 2*reminder) {
+		t.Fatal("the client is not called back")
+	}
+	if s.turnsTo(without, reminder) {
+		t.Error("the node without the API has called the client away again")
+	}
+}
+
+// turnsTo tells whether the client comes to send to m what is for the first address.
+func (s *site) turnsTo(m *testnet.Machine, within time.Duration) bool {
+	s.t.Helper()
+	hardware := strings.Fields(m.Run("ip", "-brief", "link", "show", "dev", testnet.Link))[2]
+	for begin := time.Now(); time.Since(begin) < within; pause(s.t.Context(), 100*time.Millisecond) {
+		if strings.Contains(s.client.Run("ip", "neighbour", "show", s.all[0].String()), hardware) {
+			return true
+		}
+	}
+	return false
+}
