@@ -93,13 +93,18 @@ func (l *lobby) add(client *Conn, from netip.Addr) (all, own place, surplus *Con
 	switch {
 	case own.clients > l.room/4*3:
 		surplus = own.takeOldest()
-	case all.clients > l.room || all.unanswered.Len() > mostUnanswered:
+	case all.clients > l.room && !l.reserved(from) || all.unanswered.Len() > mostUnanswered:
 		surplus = all.takeOldest()
 	}
 	if surplus != nil && time.Since(l.warned) > time.Minute {
 		l.warn()
 	}
 	return all, own, surplus
+}
+
+// reserved tells whether a client is one of the machine's own components, of which some get in however many others there are. The caller has l.mu.
+func (l *lobby) reserved(from netip.Addr) bool {
+	return from == netip.AddrFrom4([4]byte{127, 0, 0, 1}) && l.sources[from].clients <= l.room/20
 }
 
 // warn names the source with the most clients. The caller has l.mu.

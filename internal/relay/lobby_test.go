@@ -109,6 +109,16 @@ func TestFullRelayKeepsItsClients(t *testing.T) {
 	eventually(t, "it is logged once", func() bool { return len(log) == 1 })
 }
 
+// TestPodsDoNotKeepKubeletOut by connections that they leak.
+func TestPodsDoNotKeepKubeletOut(t *testing.T) {
+	r, _ := startSmall(t)
+	for i := range room - 1 {
+		r.settle(t, 2+i%2)
+	}
+	r.expectNoRoom(t, 4)
+	r.settle(t, 1)
+}
+
 // TestUnansweredAreBounded where descriptors are plenty. The log names who has the most, not who came last.
 func TestUnansweredAreBounded(t *testing.T) {
 	log := make(lines, 1)
