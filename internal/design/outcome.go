@@ -223,6 +223,7 @@ func (c core) ports() []Port {
 	list = append(list,
 		Port{tcp(agent.Port), all, all, "kuorum's agents"},
 		Port{tcp(component.PortKubelet), nodes, servers, "kubelet: logs, exec"},
+		Port{tcp(component.PortAPI), nodes, "their own pods", "the Service kubernetes"},
 		overlay,
 		Port{"30000-32767", nodes, "whoever uses a NodePort", "Services of the type NodePort"},
 	)

@@ -36,7 +36,7 @@ func (r Rules) Uses() int {
 	for _, lines := range r.chains {
 		for _, l := range lines {
 			uses++
-			if l.verdict != accept && l.verdict != drop {
+			if l.verdict.jumps() {
 				uses++
 			}
 		}

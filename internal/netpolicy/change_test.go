@@ -128,7 +128,7 @@ func (k *kernel) refers(word string) bool {
 // next is another cluster, or the same with something else in it.
 func (d dice) next(c cluster) cluster {
 	other := d.cluster()
-	switch d.IntN(8) {
+	switch d.IntN(9) {
 	case 0:
 		return other
 	case 1:
@@ -144,6 +144,8 @@ func (d dice) next(c cluster) cluster {
 	case 6:
 		c.namespaces = maps.Clone(c.namespaces)
 		delete(c.namespaces, d.namespace())
+	case 7:
+		c.balancer = other.balancer
 	default:
 		c.policies = c.policies[:max(len(c.policies)-1, 0)]
 	}

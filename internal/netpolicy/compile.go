@@ -19,12 +19,12 @@ func Compile(w World, f Family, before Rules) Rules {
 	if len(w.Policies) == 0 {
 		return Rules{family: f}
 	}
-	if before.family != f {
+	if before.family != f || !before.balancer.Equal(w.Balancer) {
 		before = Rules{}
 	}
 	r := Rules{
 		family: f, vxlan: w.VXLAN, sets: make(map[string]set, len(before.sets)), chains: make(map[string][]line, len(before.chains)),
-		census: newCensus(w, f), plans: make(map[policyID]*plan, len(before.plans)),
+		balancer: w.Balancer, census: newCensus(w, f), plans: make(map[policyID]*plan, len(before.plans)),
 	}
 	selections := r.selecting(w.Policies)
 	r.adopt(selections, before)
@@ -79,7 +79,7 @@ func (r Rules) adopt(selections []selection, before Rules) {
 		id := policyID{s.Metadata.Namespace, s.Metadata.Name}
 		p := before.plans[id]
 		if p == nil || !p.fits(s.Spec) {
-			p = newPlan(*s.Policy, r.family)
+			p = newPlan(*s.Policy, r.family, r.balancer)
 		}
 		r.plans[id] = p
 		maps.Copy(r.chains, p.chains)

@@ -101,6 +101,7 @@ type World struct {
 	Pods       []Pod
 	Namespaces map[string]map[string]string // labels, by name
 	VXLAN      uint16                       // the port at which machines take the packets of each other's pods; 0: there is none
+	Balancer   Balancer
 }
 
 // What one policy may have: who may write any could else keep every node busy, and nobody's pods would start meanwhile.

@@ -37,6 +37,9 @@ func (r Rules) verdict(chain string, p packet) verdict {
 		if l.verdict == accept || l.verdict == drop {
 			return l.verdict
 		}
+		if l.verdict == abstain {
+			break
+		}
 		if v := r.verdict(string(l.verdict), p); v != "" {
 			return v
 		}
@@ -54,6 +57,7 @@ func (r Rules) matches(l line, p packet) bool {
 	case l.pods != "" && !has(l.pods, other.String()),
 		l.block.First.IsValid() && (other.Less(l.block.First) || l.block.Last.Less(other)),
 		l.protocol != 0 && !strings.EqualFold(l.protocol.String(), p.protocol),
+		l.translated && !p.led,
 		l.first != 0 && (p.port < int(l.first) || p.port > int(l.last)):
 		return false
 	}
@@ -68,6 +72,9 @@ func judge(t *testing.T, d dice, packets int) (passed int) {
 	r := Compile(w, d.family, Rules{})
 	for range packets {
 		p := d.packet(c)
+		if at := c.balancer.Address; d.IntN(5) == 0 {
+			p = packet{from: p.from, to: at.Addr(), protocol: "TCP", port: int(at.Port()), led: d.IntN(3) > 0}
+		}
 		want := c.allows(p)
 		if got := r.lets(p); got != want {
 			t.Fatalf("%+v passes: %v, want %v, in\n%+v\nwith the rules\n%s", p, got, want, w, r.Whole())
@@ -109,11 +116,11 @@ func TestPodOfAnUnknownNamespace(t *testing.T) {
 			PolicyTypes: []string{"Ingress"}, Ingress: []Rule{{From: []Peer{{NamespaceSelector: &trusted}}}},
 		}}},
 	}
-	if Compile(w, IPv4Only, Rules{}).lets(packet{guest, db, "TCP", 80}) {
+	if Compile(w, IPv4Only, Rules{}).lets(packet{from: guest, to: db, protocol: "TCP", port: 80}) {
 		t.Error("a pod is let in before anybody knows what its namespace is")
 	}
 	w.Namespaces["guest"] = map[string]string{"kubernetes.io/metadata.name": "guest"}
-	if !Compile(w, IPv4Only, Rules{}).lets(packet{guest, db, "TCP", 80}) {
+	if !Compile(w, IPv4Only, Rules{}).lets(packet{from: guest, to: db, protocol: "TCP", port: 80}) {
 		t.Error("it is not let in when its namespace is known")
 	}
 }
@@ -148,7 +155,7 @@ func TestUnknownProtocolLetsNothingThrough(t *testing.T) {
 		Pods:     []Pod{{Namespace: "shop", Name: "db", Address: db, Here: true}},
 		Policies: []Policy{{Metadata{Namespace: "shop", Name: "db"}, PolicySpec{PolicyTypes: []string{"Ingress"}, Ingress: []Rule{{Ports: []Port{{Protocol: "DCCP"}}}}}}},
 	}
-	if Compile(w, IPv4Only, Rules{}).lets(packet{db.Next(), db, "TCP", 80}) {
+	if Compile(w, IPv4Only, Rules{}).lets(packet{from: db.Next(), to: db, protocol: "TCP", port: 80}) {
 		t.Error("TCP is let in")
 	}
 }

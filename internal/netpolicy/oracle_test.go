@@ -21,6 +21,7 @@ type cluster struct {
 	policies   []networkingv1.NetworkPolicy
 	pods       []Pod
 	namespaces map[string]map[string]string
+	balancer   Balancer
 }
 
 // packet begins a connection.
@@ -28,6 +29,7 @@ type packet struct {
 	from, to netip.Addr
 	protocol string // as in the API, or ICMP
 	port     int
+	led      bool // to the balancer, from the Service kubernetes
 }
 
 // world is how the API server tells it.
@@ -37,7 +39,7 @@ func (c cluster) world(t testing.TB) World {
 	if err != nil {
 		t.Fatal(err)
 	}
-	w := World{Pods: c.pods, Namespaces: c.namespaces, VXLAN: 8472}
+	w := World{Pods: c.pods, Namespaces: c.namespaces, VXLAN: 8472, Balancer: c.balancer}
 	if err := json.Unmarshal(text, &w.Policies); err != nil {
 		t.Fatal(err)
 	}
@@ -54,6 +56,11 @@ func (c cluster) pod(address netip.Addr) *Pod {
 
 // allows is whether the policies of both ends let a packet through, of those ends that are on this machine.
 func (c cluster) allows(p packet) bool {
+	if p.led {
+		return slices.ContainsFunc(c.balancer.Servers, func(s netip.AddrPort) bool {
+			return c.allows(packet{from: p.from, to: s.Addr(), protocol: "TCP", port: int(s.Port())})
+		})
+	}
 	from, to := c.pod(p.from), c.pod(p.to)
 	if from != nil && from == to {
 		return true
@@ -203,7 +210,13 @@ func (d dice) cluster() cluster {
 		}
 		c.policies = append(c.policies, p)
 	}
+	c.balancer = Balancer{d.machine(), append(some(d, 2, d.machine), d.machine())}
 	return c
+}
+
+// machine is a port of what is no pod.
+func (d dice) machine() netip.AddrPort {
+	return netip.AddrPortFrom(d.address(oneOf(d, "10.0.0.14", "10.0.0.200", "203.0.113.1")), uint16(d.port()))
 }
 
 func (d dice) namespace() string { return oneOf(d, "shop", "shop", "blog", "kube-system") }

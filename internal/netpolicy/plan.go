@@ -34,11 +34,16 @@ type plan struct {
 	groups map[string]group // by the names of their sets
 }
 
-func newPlan(policy Policy, f Family) *plan {
+func newPlan(policy Policy, f Family, b Balancer) *plan {
 	p := &plan{policy, f, map[string][]line{}, map[string]group{}}
 	for _, d := range directions() {
-		if p.isolates(d) {
-			p.chains[chainName(d.name, p.Metadata.Namespace, p.Metadata.Name)] = p.lines(d)
+		if !p.isolates(d) {
+			continue
+		}
+		chain := chainName(d.name, p.Metadata.Namespace, p.Metadata.Name)
+		p.chains[chain] = p.lines(d)
+		if !d.source {
+			p.chains[chain] = slices.Insert(p.chains[chain], 0, b.lines(p, chain)...)
 		}
 	}
 	return p

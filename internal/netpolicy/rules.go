@@ -41,8 +41,9 @@ type Rules struct {
 	sets   map[string]set
 	chains map[string][]line // without those of base, which never change
 	// What they were made of, for the next Compile.
-	census census
-	plans  map[policyID]*plan
+	balancer Balancer
+	census   census
+	plans    map[policyID]*plan
 }
 
 // set is a set or a map. Sets of one name differ in their elements only.
@@ -70,12 +71,13 @@ type traffic struct {
 	protocol    nftable.Protocol
 	first, last uint16 // ports of the destination, both included; 0: all
 	named       string // or the set that has its address and port
+	translated  bool   // only what was sent to another address, and led there
 }
 
-// verdict is accept, drop, or the name of a chain that is asked, which has a slash.
+// verdict is accept, drop, abstain (the next policy is asked), or the name of a chain that is asked, which has a slash.
 type verdict string
 
-const accept, drop verdict = "accept", "drop"
+const accept, drop, abstain verdict = "accept", "drop", "return"
 
 func (l line) terms(ip nftable.Version) (terms []nftable.Term) {
 	other := ip.Destination()
@@ -96,8 +98,13 @@ func (l line) terms(ip nftable.Version) (terms []nftable.Term) {
 	case l.protocol != 0:
 		terms = append(terms, nftable.Carries(l.protocol))
 	}
+	if l.translated {
+		terms = append(terms, nftable.Translated())
+	}
 	return append(terms, l.verdict.term())
 }
+
+func (v verdict) jumps() bool { return v != accept && v != drop && v != abstain }
 
 func (v verdict) term() nftable.Term {
 	switch v {
@@ -105,6 +112,8 @@ func (v verdict) term() nftable.Term {
 		return nftable.Accept()
 	case drop:
 		return nftable.Drop()
+	case abstain:
+		return nftable.Return()
 	}
 	return nftable.Jump(string(v))
 }

@@ -86,6 +86,9 @@ func Accept() Term { return verdict("accept", expr.Verdict{Kind: expr.VerdictAcc
 // Drop is the verdict that ends a packet's way.
 func Drop() Term { return verdict("drop", expr.Verdict{Kind: expr.VerdictDrop}) }
 
+// Return goes on after the Jump that has led to this chain.
+func Return() Term { return verdict("return", expr.Verdict{Kind: expr.VerdictReturn}) }
+
 // Jump asks another chain, and goes on with the next rule if that has no verdict.
 func Jump(chain string) Term {
 	return verdict("jump "+chain, expr.Verdict{Kind: expr.VerdictJump, Chain: chain})

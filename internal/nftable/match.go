@@ -190,9 +190,19 @@ func FindsNeighbour() Term {
 
 // Established matches packets of connections that the kernel has seen answered, and those that belong with one, as its ICMP errors do.
 func Established() Term {
-	states := binary.NativeEndian.AppendUint32(nil, expr.CtStateBitESTABLISHED|expr.CtStateBitRELATED)
-	return Term{words: "ct state established,related", expressions: []expr.Any{
-		&expr.Ct{Key: expr.CtKeySTATE, Register: register}, mask(states), compare(expr.CmpOpNeq, make([]byte, len(states))),
+	return tracked("state established,related", expr.CtKeySTATE, expr.CtStateBitESTABLISHED|expr.CtStateBitRELATED)
+}
+
+// Translated matches packets of connections whose destination this machine has changed.
+func Translated() Term {
+	const destinationNAT = 1 << 5 // IPS_DST_NAT
+	return tracked("status dnat", expr.CtKeySTATUS, destinationNAT)
+}
+
+// tracked matches packets whose connection has any of the bits.
+func tracked(words string, key expr.CtKey, bits uint32) Term {
+	return Term{words: "ct " + words, expressions: []expr.Any{
+		&expr.Ct{Key: key, Register: register}, mask(binary.NativeEndian.AppendUint32(nil, bits)), compare(expr.CmpOpNeq, make([]byte, 4)),
 	}}
 }
 

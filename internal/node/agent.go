@@ -69,6 +69,7 @@ type Agent struct {
 	spec               atomic.Pointer[cluster.Spec] // as the cluster has it
 	stale              atomic.Pointer[[]string]     // components that run as an earlier cluster.yaml had them
 	policies           atomic.Pointer[podnet.Keeper]
+	tables             atomic.Pointer[podnet.Tables]
 	zones              atomic.Pointer[zones.Keeper]
 	specChanged        chan struct{} // one waits there after a change
 	complete           chan struct{} // closed once the node's join is
@@ -311,6 +312,7 @@ func (a *Agent) Run(ctx context.Context) error {
 // depart ends what a removed node has to do with others, and its pods. It is false while those may need the
 // vote of its etcd member: the node stays then, until it is ordered to go in spite.
 func (a *Agent) depart(ctx context.Context) bool {
+	a.tables.Load().Bypass(ctx) // pods may have leases to give up
 	a.dropVIP(ctx)
 	if a.member != nil && !a.partInPeace(ctx) && !a.ordered.Load() {
 		a.options.Log.Warn("this node has been removed, and stays until its etcd member is off the list")

@@ -358,6 +358,7 @@ func (a *Agent) withdraw(ctx context.Context, away time.Duration) http.HandlerFu
 		}
 		ended := make(chan error, 2)
 		go func() {
+			defer a.tables.Load().Bypass(ctx)()
 			ended <- a.supervisor.Restart(ctx, "endpoint", func(ctx context.Context) error {
 				ended <- nil
 				select {

@@ -21,6 +21,7 @@ import (
 	"kuorum/internal/host"
 	"kuorum/internal/keyring"
 	"kuorum/internal/kubeapi"
+	"kuorum/internal/netpolicy"
 	"kuorum/internal/podnet"
 	"kuorum/internal/zones"
 )
@@ -179,21 +180,38 @@ func (a *Agent) keepPolicies(ctx context.Context) error {
 	}
 	keeper := podnet.New(podnet.Config{
 		Node: a.machine.Node.Name, DNS: dns, IPv6: a.machine.Spec.Spec.Network.DualStack(), VXLAN: component.VXLAN(a.machine.Spec),
-		Gate: podnet.MachineGate, API: api, Log: a.options.Log,
+		Balancer: a.podsBalancer, Gate: podnet.MachineGate, API: api, Log: a.options.Log,
 	})
 	a.policies.Store(keeper)
 	return cmp.Or(keeper.Run(ctx), ctx.Err())
 }
 
-// keepTables leads the Service kube-dns to the machine's DNS, and has components write their rules
+// podsBalancer is by what pods reach the API. A removed node runs none, and the NetworkPolicies of another pod network would not know of it.
+func (a *Agent) podsBalancer() (b netpolicy.Balancer) {
+	if !a.machine.Spec.ConnectsPods() || a.options.struck {
+		return b
+	}
+	own, _ := netip.ParseAddr(a.machine.Node.Address) // Validate has seen to all of them
+	b.Address = netip.AddrPortFrom(own, component.PortAPI)
+	for _, n := range a.spec.Load().Servers() {
+		address, _ := netip.ParseAddr(n.Address)
+		b.Servers = append(b.Servers, netip.AddrPortFrom(address, component.PortAPIServer))
+	}
+	return b
+}
+
+// keepTables leads the Services kube-dns and kubernetes to the machine itself, and has components write their rules
 // again when somebody has removed them.
 func (a *Agent) keepTables(ctx context.Context) {
 	restart := func(ctx context.Context, name string) error { return a.supervisor.Restart(ctx, name, nil) }
 	spec := a.machine.Spec
-	podnet.Tables{
-		Service: spec.DNSServiceIP().String(), DNS: spec.Spec.DNS.Address, Log: a.options.Log,
+	tables := podnet.Tables{
+		DNSService: spec.DNSServiceIP().String(), DNS: spec.Spec.DNS.Address,
+		APIService: spec.ServiceIP().String(), Balancer: a.podsBalancer().Address, Log: a.options.Log,
 		Restore: func() error { return servePods(a.machine) }, Restart: restart,
-	}.Run(ctx)
+	}
+	a.tables.Store(&tables)
+	tables.Run(ctx)
 }
 
 // keepZones has the machine's DNS serve what the cluster adds to it.

@@ -161,6 +161,9 @@ func (*machine) compile(w netpolicy.World, _ lines) lines {
 			all = append(all, strings.TrimSpace(p.Name+" "+p.Address.String()))
 		}
 	}
+	for _, server := range w.Balancer.Servers {
+		all = append(all, "server "+server.String())
+	}
 	slices.Sort(all)
 	return lines(fmt.Sprintf("%d/%d: %s", len(w.Policies), len(w.Namespaces), strings.Join(all, ", ")))
 }
@@ -257,7 +260,7 @@ func newTestKeeper(t *testing.T, c *cluster, m *machine) (k *Keeper, log *string
 	log = new(strings.Builder)
 	k = New(Config{
 		Node: "here", DNS: addr("169.254.20.10"), Gate: Gate(filepath.Join(t.TempDir(), "pods")),
-		API: c, Log: slog.New(slog.NewTextHandler(log, nil)),
+		Balancer: func() netpolicy.Balancer { return netpolicy.Balancer{} }, API: c, Log: slog.New(slog.NewTextHandler(log, nil)),
 	})
 	k.kernel, k.forget = &table[lines]{loader: m}, m.forget
 	return k, log

@@ -43,9 +43,11 @@ type Config struct {
 	DNS   netip.Addr // this machine's DNS server: policies that name the cluster's mean it too
 	IPv6  bool       // pods have addresses of both families
 	VXLAN uint16     // the nodes' port for that, if the overlay is of that kind
-	Gate  Gate
-	API   API
-	Log   *slog.Logger
+	// Balancer is this machine's, with the servers that the cluster has now. It must not block.
+	Balancer func() netpolicy.Balancer
+	Gate     Gate
+	API      API
+	Log      *slog.Logger
 }
 
 // Keeper keeps the policies of one machine.
@@ -60,6 +62,7 @@ type Keeper struct {
 	policies   objects[netpolicy.Policy]
 	pods       objects[pod]               // followed while there are policies only, as are namespaces
 	namespaces objects[map[string]string] // their labels
+	balancer   netpolicy.Balancer         // as it was at the last look
 	loaded     map[Sandbox]netpolicy.Pod  // the pods of this machine that the rules in the kernel know
 	arriving   map[Sandbox]bool           // at the gate, with addresses whose former connections the kernel may still know
 	refused    map[id]refusal             // policies that the kernel does not take
@@ -86,7 +89,7 @@ func New(c Config) *Keeper {
 		rules = families{rulesOf(netpolicy.IPv4), rulesOf(netpolicy.IPv6)}
 	}
 	return &Keeper{
-		Config: c, kernel: rules, forget: host.ForgetConnections, arriving: map[Sandbox]bool{}, refused: map[id]refusal{},
+		Config: c, balancer: c.Balancer(), kernel: rules, forget: host.ForgetConnections, arriving: map[Sandbox]bool{}, refused: map[id]refusal{},
 		wake: make(chan struct{}, 1), news: make(chan struct{}),
 	}
 }
@@ -193,11 +196,7 @@ func (k *Keeper) keep(ctx context.Context) {
 			k.reconsider(ctx)
 			continue
 		case <-look.C:
-			k.hear()
-			if k.kernel.lost() {
-				k.Log.Warn("somebody has removed rules of the NetworkPolicies, they are loaded again")
-				k.poke()
-			}
+			k.look()
 			continue
 		case <-k.wake:
 		}
@@ -215,6 +214,21 @@ func (k *Keeper) keep(ctx context.Context) {
 			retry.Reset(min(again<<min(failures, 10), failing))
 		}
 		rest = max(gather, time.Since(began)) // so that it takes half of a processor at most
+	}
+}
+
+// look finds the changes that nobody tells of.
+func (k *Keeper) look() {
+	k.hear()
+	if k.kernel.lost() {
+		k.Log.Warn("somebody has removed rules of the NetworkPolicies, they are loaded again")
+		k.poke()
+	}
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if now := k.Balancer(); !now.Equal(k.balancer) {
+		k.balancer = now
+		k.poke()
 	}
 }
 

@@ -116,6 +116,22 @@ func TestKernelKeepsItsRulesUntilAllIsKnown(t *testing.T) {
 	})
 }
 
+func TestRulesFollowTheServers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m, joins := &machine{}, time.Now().Add(time.Minute)
+		k, _ := newTestKeeper(t, newCluster(policy("one")), m)
+		k.Balancer = func() (b netpolicy.Balancer) {
+			if time.Now().After(joins) {
+				b.Servers = []netip.AddrPort{netip.MustParseAddrPort("192.0.2.1:6444")}
+			}
+			return b
+		}
+		keep(t, k)
+		<-time.After(time.Until(joins) + lookEvery + 2*gather)
+		m.has(t, "1/0: server 192.0.2.1:6444")
+	})
+}
+
 func TestLostRulesComeBack(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, m := newCluster(policy("one"), newPod("a", "1", "here", "10.244.1.2")), &machine{}

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
+	"net/netip"
 	"slices"
 	"strings"
 	"time"
@@ -74,9 +75,11 @@ func removal(list []nftable.Table) string {
 }
 
 // Tables watches that the rules of other components are there, and keeps those that lead the
-// Service kube-dns to the machine's own DNS, and those that keep pods off its loopback.
+// Services kube-dns and kubernetes to the machine's own DNS and balancer, and those that keep pods off its loopback.
 type Tables struct {
-	Service, DNS string // addresses
+	DNSService, DNS string // addresses
+	APIService      string
+	Balancer        netip.AddrPort // the zero value leaves APIService to kube-proxy
 	// Restore sets what the kernel must do for them, where somebody has changed that.
 	Restore func() error
 	// Restart starts a component anew, which writes all of its rules.
@@ -89,9 +92,11 @@ func (t Tables) Run(ctx context.Context) {
 	tick := time.NewTicker(lookEvery)
 	defer tick.Stop()
 	missed := map[chain]int{}
-	for {
+	for loaded := false; ; { // what is there may be of a time when the machine had another address
 		t.look(ctx, chain.rules, missed)
-		t.load(ctx)
+		if !loaded || slices.ContainsFunc(t.own(), baseChain.lacks) {
+			loaded = t.load(ctx)
+		}
 		if err := t.Restore(); err != nil {
 			t.Log.Warn("pods may have no DNS or no way out, will try again", "reason", err)
 		}
@@ -111,11 +116,18 @@ type baseChain struct {
 }
 
 func (t Tables) own() []baseChain {
-	toDNS := []string{fmt.Sprintf("ip daddr %s meta l4proto { tcp, udp } th dport 53 dnat to %s", t.Service, t.DNS)}
+	toDNS := []string{fmt.Sprintf("ip daddr %s meta l4proto { tcp, udp } th dport 53 dnat to %s", t.DNSService, t.DNS)}
+	toAPI := []string{"accept"} // as many rules, so that Run lets a Bypass be
+	if t.Balancer.IsValid() {
+		toAPI = []string{fmt.Sprintf("ip daddr %s tcp dport 443 dnat to %s", t.APIService, t.Balancer)}
+	}
 	return []baseChain{
 		// These come before kube-proxy's, which refuse what is sent to a Service without endpoints.
 		{chainOf(nftable.IP, "kuorum-dns", "prerouting"), "type nat hook prerouting priority -150", toDNS},
 		{chainOf(nftable.IP, "kuorum-dns", "output"), "type nat hook output priority -150", toDNS},
+		// kube-proxy would leave a connection with its API server, whatever becomes of that (ADR 0054).
+		{chainOf(nftable.IP, "kuorum-api", "prerouting"), "type nat hook prerouting priority -150", toAPI},
+		{chainOf(nftable.IP, "kuorum-api", "output"), "type nat hook output priority -150", toAPI},
 		// The link of a pod with a hostPort has route_localnet, by which it would reach all that listens on the loopback
 		// (CVE-2020-8558). kubelet's own rule against that needs iptables.
 		{
@@ -135,20 +147,34 @@ func (c baseChain) script() string {
 	return script.String()
 }
 
-// load loads those of its own chains that lack a rule.
-func (t Tables) load(ctx context.Context) {
+func (c baseChain) lacks() bool {
+	has, err := c.rules()
+	return err != nil || has < len(c.wants)
+}
+
+// load replaces all of its own chains, in one transaction.
+func (t Tables) load(ctx context.Context) (ok bool) {
 	var script strings.Builder
 	for _, c := range t.own() {
-		if has, err := c.rules(); err != nil || has < len(c.wants) {
-			script.WriteString(c.script())
-		}
+		script.WriteString(c.script())
 	}
-	if script.Len() == 0 {
-		return
+	err := nft(ctx, script.String())
+	if err != nil && ctx.Err() == nil {
+		t.Log.Warn("cannot load the rules for the DNS, the API and the loopback", "reason", err)
 	}
-	if err := nft(ctx, script.String()); err != nil && ctx.Err() == nil {
-		t.Log.Warn("cannot load the rules for the DNS and the loopback, will try again", "reason", err)
+	return err == nil
+}
+
+// Bypass leaves new connections with the API to kube-proxy, since the balancer is about to stop, until end is called
+// while ctx lasts, or Run begins anew. Both wait for nft, and log what fails. t may be nil: then there are no rules.
+func (t *Tables) Bypass(ctx context.Context) (end func()) {
+	if t == nil {
+		return func() {}
 	}
+	without := *t
+	without.Balancer = netip.AddrPort{}
+	without.load(ctx)
+	return func() { t.load(ctx) }
 }
 
 // secondTry is after how many looks a component is restarted once more, and then let be: what it wrote may have been removed

@@ -28,7 +28,7 @@ func (k *Keeper) world(boxes []Sandbox) (w netpolicy.World, here map[Sandbox]net
 	for which, labels := range k.namespaces.known {
 		w.Namespaces[which.name] = *labels
 	}
-	w.VXLAN = k.VXLAN
+	w.VXLAN, w.Balancer = k.VXLAN, k.balancer
 	here = k.inside(boxes)
 	w.Pods = make([]netpolicy.Pod, 0, len(k.pods.known)+1)
 	add := func(p netpolicy.Pod, address netip.Addr) {

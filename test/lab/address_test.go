@@ -157,6 +157,9 @@ func (l *lab) awaitMoved(t *testing.T, before, addresses map[string]string) {
 			if tables := l.on(t, name, "nft", "list", "tables"); strings.Contains(tables, "kuorum-moved") {
 				return fmt.Errorf("%s still has a detour", name)
 			}
+			if r := l.tryOn(t, name, "curl", "-ksS", "--max-time", "2", "https://"+serviceOfAPI+"/livez"); r.out != "ok" {
+				return fmt.Errorf("on %s the Service kubernetes says %s%s", name, r.out, r.talk)
+			}
 			var ips []string
 			for _, ip := range l.certificate(t, name, "pki/etcd/peer.crt").IPAddresses {
 				ips = append(ips, ip.String())

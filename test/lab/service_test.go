@@ -16,11 +16,11 @@ import (
 	"k8s.io/client-go/tools/clientcmd"
 )
 
-// left is how long the Service kubernetes may lead pods to an API server that does
+// left is how long the Service kubernetes may list an API server that does
 // not work, on a busy host; mostly it is a second or two. Upstream's would make it 15 to 25 s.
 const left = 10 * time.Second
 
-// led asks where the Service kubernetes leads pods. It gives up soon: the API server
+// led asks what the Service kubernetes lists. It gives up soon: the API server
 // that is asked may be the one that is broken.
 func (l *lab) led(t *testing.T) func() ([]string, error) {
 	t.Helper()
@@ -67,7 +67,7 @@ func (l *lab) awaitLed(t *testing.T, limit time.Duration, servers ...string) {
 // addressOf is that of a server of the shared lab.
 func addressOf(server string) string { return "198.18.0.1" + strings.TrimPrefix(server, "cp") }
 
-// TestServiceFollowsTheLiving breaks an API server in each way: pods are led to it no
+// TestServiceFollowsTheLiving breaks an API server in each way: it is listed no
 // longer, and again when it is back. It is not on the server that leads etcd, since
 // without a leader nothing can be written.
 func TestServiceFollowsTheLiving(t *testing.T) {
@@ -140,7 +140,7 @@ func TestPodNetworkHeals(t *testing.T) {
 	near, _ := on("cp2")
 	far, address := on("cp1")
 	const chains = "nft list chain ip kube-proxy services && nft list chain ip6 kube-proxy services && nft list chain ip flannel-ipv4 postrtg && " +
-		"nft list table ip kuorum-dns && nft list table ip kuorum-loopback"
+		"nft list table ip kuorum-dns && nft list table ip kuorum-api && nft list table ip kuorum-loopback"
 	rules := l.on(t, "cp2", "sh", "-c", chains)
 	for _, damage := range []string{
 		"ip link delete flannel.1",
