@@ -44,9 +44,10 @@ func SystemObjects() []Object {
 			{"apiGroups":[""],"resources":["configmaps"],"resourceNames":["` + CustomDNS + `"],"verbs":["list","watch"]}]}`},
 		binding("kuorum:policies", "kuorum:policies", "User", users.UserFlannel),
 		// Balancers read this one to see whether an API server works, and wait behind nobody: else one that has much
-		// to do would be taken for one whose etcd hangs.
+		// to do would be taken for one whose etcd hangs. By the watch, of an event that nobody writes, they see whether that has a leader.
 		{clusterRoles + "kuorum:endpoint", `{"apiVersion":"rbac.authorization.k8s.io/v1","kind":"ClusterRole","metadata":{"name":"kuorum:endpoint"},"rules":[
-			{"apiGroups":[""],"resources":["namespaces"],"resourceNames":["default"],"verbs":["get"]}]}`},
+			{"apiGroups":[""],"resources":["namespaces"],"resourceNames":["default"],"verbs":["get"]},
+			{"apiGroups":[""],"resources":["events"],"resourceNames":["kuorum-endpoint"],"verbs":["watch"]}]}`},
 		binding("kuorum:endpoint", "kuorum:endpoint", "User", users.UserEndpoint),
 		{flowSchemas + "kuorum-endpoint", `{"apiVersion":"flowcontrol.apiserver.k8s.io/v1","kind":"FlowSchema","metadata":{"name":"kuorum-endpoint"},"spec":{
 			"priorityLevelConfiguration":{"name":"exempt"},"matchingPrecedence":100,"rules":[{"subjects":[{"kind":"User","user":{"name":"` + users.UserEndpoint + `"}}],

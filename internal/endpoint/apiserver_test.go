@@ -21,14 +21,16 @@ type apiServer struct {
 	pair    tls.Certificate
 	clients *x509.CertPool
 
-	code     atomic.Int64 // what /readyz answers
-	body     atomic.Pointer[string]
-	mute     atomic.Bool // its etcd hangs: pings are answered
-	starved  atomic.Bool // it does not get to read anything, not even from its cache
-	checks   atomic.Int64
-	accepted atomic.Int64
-	slow     atomic.Int64  // requests of /slow begun
-	release  chan struct{} // closed: /slow answers
+	code       atomic.Int64 // what /readyz answers
+	body       atomic.Pointer[string]
+	mute       atomic.Bool // its etcd hangs: pings are answered
+	starved    atomic.Bool // it does not get to read anything, not even from its cache
+	leaderless atomic.Bool // its etcd is
+	goaway     atomic.Bool // it ends a connection after a read
+	checks     atomic.Int64
+	accepted   atomic.Int64
+	slow       atomic.Int64  // requests of /slow begun
+	release    chan struct{} // closed: /slow answers
 
 	mu     sync.Mutex
 	server *http.Server
@@ -62,11 +64,21 @@ func (s *apiServer) start() {
 	ln = stallingListener{ln, s}
 	mux := http.NewServeMux()
 	mux.HandleFunc("/readyz", s.readyz)
-	mux.HandleFunc(fromEtcd, func(_ http.ResponseWriter, r *http.Request) {
+	mux.HandleFunc(fromEtcd, func(w http.ResponseWriter, r *http.Request) {
+		if s.goaway.Load() {
+			w.Header().Set("Connection", "close")
+		}
 		cached := r.URL.Query().Get("resourceVersion") == "0"
 		if s.starved.Load() || s.mute.Load() && !cached {
 			<-r.Context().Done()
 		}
+	})
+	mux.HandleFunc("/api/v1/namespaces/default/events", func(w http.ResponseWriter, r *http.Request) {
+		if !s.leaderless.Load() {
+			<-r.Context().Done()
+			return
+		}
+		_, _ = io.WriteString(w, `{"type":"ERROR","object":{"message":"Internal error occurred: etcdserver: no leader"}}`+"\n")
 	})
 	mux.HandleFunc("/name", func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, s.name) })
 	mux.HandleFunc("/slow", func(w http.ResponseWriter, r *http.Request) {

@@ -119,6 +119,59 @@ func (t *talk) silence() (s parting.Silence, known bool) {
 	return s, true
 }
 
+// spoke is member.spoke for who has not the mutex.
+func (p *pool) spoke(m *member) time.Time {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return m.spoke()
+}
+
+// spoke is when m last said something to any of the clients that it has; zero: never. It looks at all of them.
+func (m *member) spoke() (last time.Time) {
+	now := time.Now()
+	for l := range m.links {
+		if silence, known := l.silence(); known && now.Add(-silence.Server).After(last) {
+			last = now.Add(-silence.Server)
+		}
+	}
+	return last
+}
+
+// sample yields the links to look at: some by chance, and the last on which something was asked, which
+// chance would hardly find among thousands that only watch.
+func (m *member) sample(yield func(*link) bool) {
+	looked := 0
+	for l := range m.links {
+		if !yield(l) {
+			return
+		}
+		if looked++; looked == earshot {
+			break
+		}
+	}
+	latest := m.latest.Load()
+	if _, open := m.links[latest]; open && looked < len(m.links) {
+		yield(latest)
+	}
+}
+
+func (m *member) owes(now time.Time) bool {
+	for l := range m.sample {
+		if last, err := host.LastExchange(l); err == nil && unanswered(last, now.Sub(m.alive)) {
+			return true
+		}
+	}
+	return false
+}
+
+// unanswered tells whether the other side, last known to be alive so long ago,
+// owes an answer. What was sent before it showed that it lives may wait: a watch
+// answers when there is news. The kernel counts in ticks: what went out and came
+// in within the same one may be a question after an answer.
+func unanswered(last host.Exchange, alive time.Duration) bool {
+	return last.Sent <= last.Received && last.Received >= owingFor && last.Sent < alive
+}
+
 // closeAll ignores errors: a connection is closed because it is of no use.
 func closeAll(conns ...io.Closer) {
 	for _, conn := range conns {

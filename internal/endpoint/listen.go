@@ -1,12 +1,13 @@
 package endpoint
 
 import (
+	"bufio"
 	"context"
+	"io"
 	"slices"
+	"strings"
 	"sync"
 	"time"
-
-	"kuorum/internal/host"
 )
 
 const (
@@ -119,10 +120,10 @@ func (p *pool) keepTrying(ctx context.Context, m *member) {
 	}
 }
 
-// try has m read from etcd, for Timeout at most, and tells whether it did. While another does and m does not, it is asked
+// try has m read from etcd, for three Timeouts at most, and tells whether it did. While another does and m does not, it is asked
 // to read from its cache as well: one that does so promptly, time and again, has a processor, and it is etcd that it waits for.
 func (p *pool) try(ctx context.Context, m *member, s *session) (did bool) {
-	ctx, cancel := context.WithTimeout(ctx, time.Duration(p.cfg.Timeout))
+	ctx, cancel := context.WithTimeout(ctx, slowness*time.Duration(p.cfg.Timeout))
 	defer cancel()
 	if _, err := s.connect(ctx); err != nil {
 		return false
@@ -131,9 +132,13 @@ func (p *pool) try(ctx context.Context, m *member, s *session) (did bool) {
 	defer control.Wait()
 	trying, end := context.WithCancel(ctx)
 	defer end()
+	control.Go(func() { p.askForLeader(trying, m, s) })
 	control.Go(func() {
 		for wait(trying, cachePause) {
-			if asked := time.Now(); p.locked(p.behind, m) && s.read(ctx, fromCache) {
+			if !s.conn.CanTakeNewRequest() { // API servers end connections by chance, see --goaway-chance
+				signal(m.press)
+				cancel()
+			} else if asked := time.Now(); p.locked(p.behind, m) && s.read(ctx, fromCache) {
 				p.noteCached(m, time.Since(asked))
 			}
 		}
@@ -149,6 +154,45 @@ func (p *pool) try(ctx context.Context, m *member, s *session) (did bool) {
 	}
 }
 
+// askForLeader asks m, once it is behind, whether its etcd has a leader. Without one an API server keeps itself too busy
+// to read promptly (ADR 0052), and would pass for overloaded. It blocks until ctx ends at most, as that does when m has worked.
+func (p *pool) askForLeader(ctx context.Context, m *member, s *session) {
+	for behind := false; !behind; behind = p.locked(p.behind, m) {
+		if !wait(ctx, cachePause) {
+			return
+		}
+	}
+	if !s.leaderless(ctx) || !wait(ctx, leastHang) { // the lead may be changing hands
+		return
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.behind(m) {
+		m.late = p.latest()
+	}
+}
+
+// latest is later than anybody is waited for.
+func (p *pool) latest() time.Duration { return time.Duration(p.cfg.Timeout) + leastHang }
+
+// Events have no watch cache, so LeaderWatch goes to etcd, whose members answer it with NoLeader while they have none.
+// The version is one that will never come: nothing has to be read first.
+const (
+	LeaderWatch = "/api/v1/namespaces/default/events?watch=1&fieldSelector=metadata.name%3Dkuorum-endpoint&resourceVersion=4000000000000000000"
+	NoLeader    = "etcdserver: no leader"
+)
+
+// leaderless tells whether the backend's etcd has no leader. While that has one it blocks, until ctx ends.
+func (s *session) leaderless(ctx context.Context) bool {
+	resp, err := s.get(ctx, LeaderWatch)
+	if err != nil {
+		return false
+	}
+	defer func() { _ = resp.Body.Close() }()
+	event, _ := bufio.NewReader(io.LimitReader(resp.Body, maxAnswer)).ReadString('\n') // what has come is enough
+	return strings.Contains(event, NoLeader)
+}
+
 // locked is a question about m by who has not the mutex.
 func (p *pool) locked(question func(*member) bool, m *member) bool {
 	p.mu.Lock()
@@ -158,7 +202,7 @@ func (p *pool) locked(question func(*member) bool, m *member) bool {
 
 // behind tells whether another has worked and m has not, and it is of use to count for how long.
 func (p *pool) behind(m *member) bool {
-	return (m.idle || p.outdone(m)) && m.late < time.Duration(p.cfg.Timeout)+leastHang
+	return (m.idle || p.outdone(m)) && m.late < p.latest()
 }
 
 // noteCached notes that m has read from its cache, which took so long.
@@ -269,24 +313,6 @@ func (p *pool) askBeside(m *member) {
 	}
 }
 
-// spoke is member.spoke for who has not the mutex.
-func (p *pool) spoke(m *member) time.Time {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return m.spoke()
-}
-
-// spoke is when m last said something to any of the clients that it has; zero: never. It looks at all of them.
-func (m *member) spoke() (last time.Time) {
-	now := time.Now()
-	for l := range m.links {
-		if silence, known := l.silence(); known && now.Add(-silence.Server).After(last) {
-			last = now.Add(-silence.Server)
-		}
-	}
-	return last
-}
-
 // moment is a time, and for how long processes of this machine had waited for processors by then.
 type moment struct {
 	at     time.Time
@@ -300,41 +326,6 @@ func (p *pool) moment(now time.Time) moment { return moment{now, p.waiting()} }
 func (m moment) crowded(now moment) bool {
 	waited := now.waited - m.waited
 	return !m.at.IsZero() && float64(waited) > taken*float64(now.at.Sub(m.at))
-}
-
-// sample yields the links to look at: some by chance, and the last on which something was asked, which
-// chance would hardly find among thousands that only watch.
-func (m *member) sample(yield func(*link) bool) {
-	looked := 0
-	for l := range m.links {
-		if !yield(l) {
-			return
-		}
-		if looked++; looked == earshot {
-			break
-		}
-	}
-	latest := m.latest.Load()
-	if _, open := m.links[latest]; open && looked < len(m.links) {
-		yield(latest)
-	}
-}
-
-func (m *member) owes(now time.Time) bool {
-	for l := range m.sample {
-		if last, err := host.LastExchange(l); err == nil && unanswered(last, now.Sub(m.alive)) {
-			return true
-		}
-	}
-	return false
-}
-
-// unanswered tells whether the other side, last known to be alive so long ago,
-// owes an answer. What was sent before it showed that it lives may wait: a watch
-// answers when there is news. The kernel counts in ticks: what went out and came
-// in within the same one may be a question after an answer.
-func unanswered(last host.Exchange, alive time.Duration) bool {
-	return last.Sent <= last.Received && last.Received >= owingFor && last.Sent < alive
 }
 
 const (

@@ -253,6 +253,10 @@ func TestTrialTellsEtcdFromProcessors(t *testing.T) {
 	if p.try(t.Context(), m, session) || m.late != 0 {
 		t.Errorf("one that answers nothing works, or is late by %v", m.late)
 	}
+	s.leaderless.Store(true)
+	eventually(t, "without a leader it is late, busy as it is", func() bool { return !p.try(t.Context(), m, session) && m.late == p.latest() })
+	m.late = 0
+	s.leaderless.Store(false)
 	s.starved.Store(false)
 	s.mute.Store(true)
 	eventually(t, "it is late", func() bool { return !p.try(t.Context(), m, session) && m.late > 0 })
@@ -260,6 +264,22 @@ func TestTrialTellsEtcdFromProcessors(t *testing.T) {
 	eventually(t, "it works again", func() bool { return p.try(t.Context(), m, session) })
 	if m.idle || m.late != 0 {
 		t.Errorf("one that works is idle (%t), or late by %v", m.idle, m.late)
+	}
+}
+
+func TestTrialBeginsAnewAfterGoaway(t *testing.T) {
+	a := newAuthority(t)
+	s := newAPIServer(t, a, "s1")
+	cfg := testConfig(a, s).withDefaults()
+	cfg.Timeout = cluster.Duration(5 * time.Second)
+	p := newPool(cfg, 0, slog.New(slog.DiscardHandler))
+	m, session := p.members[0], newSession(cfg, s.address)
+	defer session.close()
+	m.idle = true
+	s.mute.Store(true)
+	s.goaway.Store(true)
+	if p.try(t.Context(), m, session) || len(m.press) == 0 {
+		t.Error("it is not tried again")
 	}
 }
 

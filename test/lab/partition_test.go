@@ -9,6 +9,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"kuorum/internal/endpoint"
 )
 
 // writeAt writes by one server's own API server, which has the time that a person
@@ -77,6 +79,9 @@ func (l *lab) part(t *testing.T, p parting) {
 		if l.writeAt(t, server, "minority") {
 			t.Errorf("%s has no quorum and acknowledges a write", server)
 		}
+		if server != leader { // once is enough
+			l.saysNoLeader(t, server)
+		}
 	}
 	majority := slices.DeleteFunc([]string{"cp1", "cp2", "cp3"}, func(name string) bool { return slices.Contains(minority, name) })
 	for _, side := range [][]string{minority, majority} {
@@ -99,6 +104,19 @@ func (l *lab) part(t *testing.T, p parting) {
 		t.Errorf("it cost %d elections", after-before)
 	}
 	t.Logf("writes stopped for %v at most", w.gap.Round(10*time.Millisecond))
+}
+
+// saysNoLeader asks an API server as balancers do, who rely on upstream's words for it.
+func (l *lab) saysNoLeader(t *testing.T, server string) {
+	t.Helper()
+	eventually(t, 30*time.Second, func() error {
+		r := l.tryOn(t, server, "curl", "-ksS", "--max-time", "15", "--cert", "/etc/kuorum/pki/endpoint.crt", "--key", "/etc/kuorum/pki/endpoint.key",
+			"https://"+addressOf(server)+":6444"+endpoint.LeaderWatch)
+		if !strings.Contains(r.out, endpoint.NoLeader) {
+			return fmt.Errorf("%s has no quorum, and says %s%s", server, r.out, r.talk)
+		}
+		return nil
+	})
 }
 
 // calledBack misleads a neighbour that reaches both sides, as the answer of a holder without a quorum does. Twice: a usual reminder may come by chance.
