@@ -32,6 +32,8 @@ type system struct {
 	name string
 	spec string // cluster.yaml below "spec:"
 	vip  string // HOST:PORT
+	// service, if there is one, is what probes ask in its place, from a server.
+	service string
 	// peer runs the balancer of others; nil: the lab's own.
 	peer *peer
 	// slow is how long the slowest recovery takes to watch; 0: no longer than ours.
@@ -44,9 +46,10 @@ func (s system) title() string { return s.name }
 
 func systems() []system {
 	const quick = "  etcd: {heartbeat: 20ms, electionTimeout: 200ms}\n"
-	const theirs = "198.18.0.253:8443"
+	const ours, theirs = "198.18.0.254:6443", "198.18.0.253:8443"
 	return []system{
-		{name: "kuorum", spec: quick, vip: "198.18.0.254:6443"},
+		{name: "kuorum", spec: quick, vip: ours},
+		{name: "service", spec: quick, vip: ours, service: "10.96.0.1:443"},
 		{name: "guide", spec: "  endpoint: {type: local}\n", vip: theirs, peer: &peer{haproxy: guideHAProxy, keepalived: guideKeepalived}, slow: time.Minute},
 		{name: "tuned", spec: quick + "  endpoint: {type: local}\n", vip: theirs, peer: &peer{haproxy: tunedHAProxy, keepalived: tunedKeepalived}, slow: 30 * time.Second},
 	}
@@ -126,7 +129,7 @@ func (s system) try(ctx context.Context, f fault, config string, every time.Dura
 	if err := idle(ctx, time.Until(s.failed[victim].Add(forgiven))); err != nil {
 		return nil, err
 	}
-	probes, err := s.probes(ctx, config, every, warmUp+f.length(s))
+	probes, err := s.probes(ctx, victim, config, every, warmUp+f.length(s))
 	if err != nil {
 		return nil, err
 	}
@@ -147,7 +150,7 @@ func (s system) try(ctx context.Context, f fault, config string, every time.Dura
 	s.failed[victim] = time.Now()
 	var failed error
 	if f.burst > 0 {
-		failed = s.overload(ctx, config, every/4, f.burst)
+		failed = s.overload(ctx, victim, config, every/4, f.burst)
 	} else {
 		failed = s.order(ctx, f.orders(victim), func(order []string) {
 			if raw {
@@ -170,24 +173,57 @@ func (s system) try(ctx context.Context, f fault, config string, every time.Dura
 }
 
 // probes is this program as a prober, in the machines' network.
-func (s system) probes(ctx context.Context, config string, every, length time.Duration) (*exec.Cmd, error) {
+func (s system) probes(ctx context.Context, victim, config string, every, length time.Duration) (*exec.Cmd, error) {
 	self, err := os.Executable()
 	if err != nil {
 		return nil, err
 	}
-	pid, err := os.ReadFile(filepath.Join(labs, s.lab(), "lab.pid")) // its network is the machines' switch
+	pid, err := s.vantage(ctx, victim)
 	if err != nil {
 		return nil, err
 	}
-	cmd := exec.CommandContext(ctx, "nsenter", "-t", strings.TrimSpace(string(pid)), "-n", self, "probe",
-		"-kubeconfig", config, "-server", "https://"+s.vip, "-every", every.String(), "-for", length.String())
+	cmd := exec.CommandContext(ctx, "nsenter", "-t", pid, "-n", self, "probe",
+		"-kubeconfig", config, "-server", "https://"+cmp.Or(s.service, s.vip), "-every", every.String(), "-for", length.String())
 	cmd.Stderr = os.Stderr
 	return cmd, nil
 }
 
+// vantage is the process in whose network the probes run: the machines' switch, or the server that no fault hits.
+func (s system) vantage(ctx context.Context, victim string) (pid string, err error) {
+	if s.service == "" {
+		data, err := os.ReadFile(filepath.Join(labs, s.lab(), "lab.pid"))
+		return strings.TrimSpace(string(data)), err
+	}
+	out, err := s.kuorum(ctx, "list", "-o", "json")
+	if err != nil {
+		return "", err
+	}
+	var list struct {
+		Items []struct {
+			Name     string
+			Machines []struct {
+				Name string
+				PID  json.Number
+			}
+		}
+	}
+	if err := json.Unmarshal([]byte(out), &list); err != nil {
+		return "", err
+	}
+	third := others(victim)[1]
+	for _, lab := range list.Items {
+		for _, m := range lab.Machines {
+			if lab.Name == s.lab() && m.Name == third {
+				return m.PID.String(), nil
+			}
+		}
+	}
+	return "", fmt.Errorf("lab %s has no machine %s", s.lab(), third)
+}
+
 // overload is a second prober. What it sees does not count.
-func (s system) overload(ctx context.Context, config string, every, length time.Duration) error {
-	second, err := s.probes(ctx, config, every, length)
+func (s system) overload(ctx context.Context, victim, config string, every, length time.Duration) error {
+	second, err := s.probes(ctx, victim, config, every, length)
 	if err != nil {
 		return err
 	}
