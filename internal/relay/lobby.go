@@ -1,6 +1,7 @@
 package relay
 
 import (
+	"container/heap"
 	"container/list"
 	"log/slog"
 	"net/netip"
@@ -10,112 +11,157 @@ import (
 	"time"
 )
 
-// mostUnanswered bounds memory where descriptors are plenty. It is below the 28,232 ports that Linux has for connections to one server.
-const mostUnanswered = 20_000
+// mostClients bounds memory where descriptors are plenty. It is below the 28,232 ports that Linux has for connections to one server.
+const mostClients = 20_000
 
-// lobby counts all clients, and says who goes when they are too many: the oldest that no server has answered yet. Anybody can
-// connect and say nothing, or never end a first message; a real client does not wait for long. If all others have had an answer
-// that is the one that has just come.
-// One address has no more than three quarters of the room, and beyond that one of its own goes: a single machine that leaks connections keeps no other out.
+// lobby counts all clients, and says who goes when they are too many.
 type lobby struct {
-	room int // for clients of either kind
+	room int
 	log  *slog.Logger
 
-	mu      sync.Mutex
-	all     crowd
-	sources map[netip.Addr]*crowd // none is empty
-	warned  time.Time
-}
-
-type crowd struct {
+	mu         sync.Mutex
 	clients    int
-	unanswered list.List // of *Conn, the oldest first
+	unanswered list.List              // of *place, the oldest first
+	sources    map[netip.Addr]*source // none is empty
+	ranking    ranking                // of the same
+	warned     time.Time
 }
 
-// place is that of a client in a crowd.
+// source is an address that clients come from.
+type source struct {
+	address netip.Addr
+	clients list.List // of *place, the oldest first
+	free    int       // so many are not held against it
+	rank    int
+}
+
+func (s *source) size() int { return s.clients.Len() - s.free }
+
+// place is that of a client in the lobby.
 type place struct {
-	*crowd
-	at *list.Element
+	client                 *Conn
+	from                   *source // nil when it has left
+	inSource, inUnanswered *list.Element
 }
 
-func (c *crowd) add(client *Conn) place {
-	c.clients++
-	return place{c, c.unanswered.PushBack(client)}
-}
-
-func (c *crowd) takeOldest() *Conn { return c.unanswered.Remove(c.unanswered.Front()).(*Conn) }
-
-func (p place) answered() { p.unanswered.Remove(p.at) }
-
-func (p place) leave() {
-	p.answered()
-	p.clients--
-}
-
-// newLobby leaves a fifth of this process's descriptors to its other work, at two for a client.
 func newLobby(log *slog.Logger) (*lobby, error) {
 	var limit syscall.Rlimit
 	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit); err != nil {
 		return nil, os.NewSyscallError("getrlimit", err)
 	}
-	return &lobby{room: int(limit.Cur / 5 * 2), log: log, sources: map[netip.Addr]*crowd{}}, nil
+	return &lobby{room: roomWith(limit.Cur), log: log, sources: map[netip.Addr]*source{}}, nil
 }
 
-// enter counts the client until it is closed. Once answered has been called it makes way for nobody.
+// roomWith leaves a fifth of a process's descriptors to its other work, at two for a client.
+func roomWith(descriptors uint64) int { return int(min(descriptors/5*2, mostClients)) }
+
+// enter counts the client until it is closed, and resets one if they are too many then. answered is for when a server has answered it.
 func (l *lobby) enter(client *Conn, from netip.Addr) (answered func()) {
-	all, own, surplus := l.add(client, from)
-	client.atClose(func() {
-		l.mu.Lock()
-		defer l.mu.Unlock()
-		all.leave()
-		if own.leave(); own.clients == 0 {
-			delete(l.sources, from)
-		}
-	})
+	p, surplus := l.add(client, from)
+	client.atClose(func() { l.leave(p) })
 	if surplus != nil {
-		surplus.Reset()
+		surplus.client.Reset()
 	}
-	return func() {
-		l.mu.Lock()
-		defer l.mu.Unlock()
-		all.answered()
-		own.answered()
-	}
+	return func() { l.answered(p) }
 }
 
-func (l *lobby) add(client *Conn, from netip.Addr) (all, own place, surplus *Conn) {
+// add gives the client a place. surplus, if there is one, has lost its own by that; it may be the same.
+func (l *lobby) add(client *Conn, from netip.Addr) (p, surplus *place) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.sources[from] == nil {
-		l.sources[from] = new(crowd)
+	p = &place{client: client, from: l.source(from)}
+	p.inSource, p.inUnanswered = p.from.clients.PushBack(p), l.unanswered.PushBack(p)
+	heap.Fix(&l.ranking, p.from.rank)
+	if l.clients++; l.clients <= l.room {
+		return p, nil
 	}
-	all, own = l.all.add(client), l.sources[from].add(client)
-	switch {
-	case own.clients > l.room/4*3:
-		surplus = own.takeOldest()
-	case all.clients > l.room && !l.reserved(from) || all.unanswered.Len() > mostUnanswered:
-		surplus = all.takeOldest()
-	}
-	if surplus != nil && time.Since(l.warned) > time.Minute {
-		l.warn()
-	}
-	return all, own, surplus
+	l.warn()
+	surplus = l.makesWay(p)
+	l.remove(surplus)
+	return p, surplus
 }
 
-// reserved tells whether a client is one of the machine's own components, of which some get in however many others there are. The caller has l.mu.
-func (l *lobby) reserved(from netip.Addr) bool {
-	return from == netip.AddrFrom4([4]byte{127, 0, 0, 1}) && l.sources[from].clients <= l.room/20
+func (l *lobby) answered(p *place) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.unanswered.Remove(p.inUnanswered)
 }
 
-// warn names the source with the most clients. The caller has l.mu.
+func (l *lobby) leave(p *place) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if p.from != nil {
+		l.remove(p)
+	}
+}
+
+// makesWay is who goes for a new client. Anybody can connect and say nothing, or never end a first message, and a real client does not
+// wait for long: where many wait it is the oldest of them. But anybody gets an answer to a hello of TLS, too, and programs leak connections: else it is
+// the newest of the largest source, unless the new one's is as large. The caller has l.mu, as for all below.
+func (l *lobby) makesWay(newcomer *place) *place {
+	if l.unanswered.Len() > l.room/4 {
+		return l.unanswered.Front().Value.(*place)
+	}
+	if largest := l.ranking[0]; largest.size() > newcomer.from.size() {
+		return largest.clients.Back().Value.(*place)
+	}
+	return newcomer
+}
+
+func (l *lobby) source(address netip.Addr) *source {
+	if s := l.sources[address]; s != nil {
+		return s
+	}
+	s := &source{address: address}
+	if address == netip.AddrFrom4([4]byte{127, 0, 0, 1}) { // the machine's own components, however many addresses others have
+		s.free = l.room / 20
+	}
+	l.sources[address] = s
+	heap.Push(&l.ranking, s)
+	return s
+}
+
+func (l *lobby) remove(p *place) {
+	s := p.from
+	p.from = nil
+	l.clients--
+	l.unanswered.Remove(p.inUnanswered)
+	if s.clients.Remove(p.inSource); s.clients.Len() > 0 {
+		heap.Fix(&l.ranking, s.rank)
+		return
+	}
+	heap.Remove(&l.ranking, s.rank)
+	delete(l.sources, s.address)
+}
+
 func (l *lobby) warn() {
-	l.warned = time.Now()
-	largest, most := netip.Addr{}, 0
-	for source, c := range l.sources {
-		if c.clients > most {
-			largest, most = source, c.clients
-		}
+	if time.Since(l.warned) < time.Minute {
+		return
 	}
-	go l.log.Warn("too many clients, some that have had no answer yet are reset; look at their largest source, and see docs/endpoints.md",
-		"clients", l.all.clients, "room", l.room, "source", largest, "of_source", most) // no client must wait for a disk
+	l.warned = time.Now()
+	go l.log.Warn("too many clients, some are reset; look at their largest source, and see docs/endpoints.md",
+		"room", l.room, "source", l.ranking[0].address, "of_source", l.ranking[0].clients.Len()) // no client must wait for a disk
+}
+
+// ranking is a heap.Interface with the largest source first: who has thousands of addresses must not make each new client cost a search.
+type ranking []*source
+
+func (r *ranking) Len() int           { return len(*r) }
+func (r *ranking) Less(i, j int) bool { return (*r)[i].size() > (*r)[j].size() }
+
+func (r *ranking) Swap(i, j int) {
+	all := *r
+	all[i], all[j] = all[j], all[i]
+	all[i].rank, all[j].rank = i, j
+}
+
+func (r *ranking) Push(s any) {
+	s.(*source).rank = len(*r)
+	*r = append(*r, s.(*source))
+}
+
+func (r *ranking) Pop() any {
+	last := (*r)[len(*r)-1]
+	*r = (*r)[:len(*r)-1]
+	return last
 }

@@ -4,8 +4,11 @@ import (
 	"bufio"
 	"io"
 	"log/slog"
+	"math"
+	"math/rand/v2"
 	"net"
 	"net/netip"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -64,12 +67,12 @@ func (r *rig) expectNoRoom(t *testing.T, source int) {
 
 func TestUnansweredClientsMakeWay(t *testing.T) {
 	for name, tt := range map[string]struct {
-		words         string
-		sources, stay int // stay: of the crowd
+		words   string
+		sources int
 	}{
-		"mute":           {"", 10, room - 2},
-		"slow":           {"half a line", 10, room - 2},
-		"of one machine": {"half a line", 1, room*3/4 - 2},
+		"mute":           {"", 10},
+		"slow":           {"half a line", 10},
+		"of one machine": {"half a line", 1},
 	} {
 		t.Run(name, func(t *testing.T) {
 			r, first := startSmall(t)
@@ -79,64 +82,101 @@ func TestUnansweredClientsMakeWay(t *testing.T) {
 				_, _ = io.WriteString(crowd[i], tt.words)
 			}
 			r.settle(t, 1)
-			eventually(t, "they are as many as there is room for", func() bool { return int(r.clients.Load()) == tt.stay+2 })
-			for _, conn := range append(crowd[len(crowd)-tt.stay:], first) {
+			eventually(t, "they are as many as there is room for", func() bool { return r.clients.Load() == room })
+			for _, conn := range append(crowd[len(crowd)-(room-2):], first) {
 				say(t, conn, "\n")
 			}
 		})
 	}
 }
 
-// TestFullRelayKeepsItsClients, and turns new ones away until one has gone. One machine cannot fill it.
-func TestFullRelayKeepsItsClients(t *testing.T) {
+// TestLargestSourceMakesWay: machines that leak connections, or begin handshakes that they never end, keep no other out.
+func TestLargestSourceMakesWay(t *testing.T) {
 	log := make(lines, 1000)
 	r, first := startSmall(t, func(cfg *Config) { cfg.Log = slog.New(slog.NewTextHandler(log, nil)) })
-	for range room*3/4 - 1 {
-		r.settle(t, 1)
+	var crowd []net.Conn
+	for i := range room - 1 {
+		crowd = append(crowd, r.settle(t, 2+i%2))
 	}
-	other := r.come(t, 2)
-	r.expectNoRoom(t, 1)
-	say(t, other, "\n")
-	say(t, other, "\n")
-	for range room/4 - 1 {
-		r.settle(t, 2)
-	}
+	newest := len(crowd) - 1 // of 127.0.0.2, which has one more
+	other := r.come(t, 4)
+	r.expectNoRoom(t, 2) // while the other has had no answer yet
 	r.expectNoRoom(t, 3)
-	say(t, first, "\n")
+	say(t, other, "\n")
+	expectEnd(t, crowd[newest])
+	for _, conn := range append(crowd[:newest], first) {
+		say(t, conn, "\n")
+	}
 	_ = first.Close()
 	eventually(t, "one has gone", func() bool { return r.clients.Load() == room-1 })
-	r.settle(t, 1)
+	r.settle(t, 2)
 	eventually(t, "it is logged once", func() bool { return len(log) == 1 })
+	if line := <-log; !strings.Contains(line, "source=127.0.0.2 of_source=20") {
+		t.Errorf("the log says %s", line)
+	}
 }
 
-// TestPodsDoNotKeepKubeletOut by connections that they leak.
+// TestPodsDoNotKeepKubeletOut, though each of them has fewer connections.
 func TestPodsDoNotKeepKubeletOut(t *testing.T) {
-	r, _ := startSmall(t)
+	r, first := startSmall(t)
 	for i := range room - 1 {
-		r.settle(t, 2+i%2)
+		r.settle(t, 2+i)
 	}
-	r.expectNoRoom(t, 4)
-	r.settle(t, 1)
+	second := r.come(t, 1)
+	r.expectNoRoom(t, 2+room)
+	say(t, first, "\n")
+	say(t, second, "\n")
 }
 
-// TestUnansweredAreBounded where descriptors are plenty. The log names who has the most, not who came last.
-func TestUnansweredAreBounded(t *testing.T) {
-	log := make(lines, 1)
-	l, err := newLobby(slog.New(slog.NewTextHandler(log, nil)))
-	if err != nil {
-		t.Fatal(err)
-	}
-	l.room = 10 * mostUnanswered
-	clients := make([]Conn, mostUnanswered)
-	for i := range clients {
-		if _, _, surplus := l.add(&clients[i], netip.MustParseAddr("192.0.2.1")); surplus != nil {
-			t.Fatal("there is room for only", i)
+// TestRoomIsBounded where descriptors are plenty, as systemd gives them: else the ports for connections to a server would run out first, for all alike.
+func TestRoomIsBounded(t *testing.T) {
+	for _, descriptors := range []uint64{524_288, math.MaxUint64} {
+		if got := roomWith(descriptors); got != 20_000 {
+			t.Errorf("%d descriptors make room for %d", descriptors, got)
 		}
 	}
-	if _, _, surplus := l.add(new(Conn), netip.MustParseAddr("192.0.2.2")); surplus != &clients[0] {
-		t.Fatal("the oldest does not make way")
+}
+
+// TestLobbyAtRandom: whoever comes, is answered and leaves, nobody goes while there is room, nor after an answer unless of a largest source.
+func TestLobbyAtRandom(t *testing.T) {
+	l := &lobby{room: room, log: slog.New(slog.DiscardHandler), sources: map[netip.Addr]*source{}}
+	dice := rand.New(rand.NewPCG(1, 2))
+	var present []*place
+	var sizes [12]int
+	from, answered, pushed := map[*place]int{}, map[*place]bool{}, 0
+	leave := func(p *place) {
+		l.leave(p)
+		sizes[from[p]]--
+		present = slices.DeleteFunc(present, func(other *place) bool { return other == p })
 	}
-	if line := <-log; !strings.Contains(line, "source=192.0.2.1 of_source=20000") {
-		t.Errorf("the log says %s", line)
+	for range 20_000 {
+		n := dice.IntN(1 + dice.IntN(len(sizes)))
+		p, surplus := l.add(nil, netip.AddrFrom4([4]byte{192, 0, 2, byte(n)}))
+		from[p], present = n, append(present, p)
+		sizes[n]++
+		if (surplus != nil) != (len(present) > room) {
+			t.Fatalf("of %d clients goes %v", len(present), surplus)
+		}
+		if answered[surplus] {
+			pushed++
+			if size := sizes[from[surplus]]; size < slices.Max(sizes[:]) || size == sizes[n] {
+				t.Fatalf("source %d makes way for %d among %v", from[surplus], n, sizes)
+			}
+		}
+		if surplus != nil {
+			leave(surplus)
+		}
+		if answered[p] = dice.IntN(4) > 0; answered[p] {
+			l.answered(p)
+		}
+		for len(present) > 0 && dice.IntN(5) < 2 {
+			leave(present[dice.IntN(len(present))])
+		}
+	}
+	for len(present) > 0 {
+		leave(present[0])
+	}
+	if left := l.clients + l.unanswered.Len() + len(l.sources) + len(l.ranking); left != 0 || pushed == 0 {
+		t.Errorf("%d things are left, and %d went after an answer", left, pushed)
 	}
 }
