@@ -51,7 +51,8 @@ func SystemObjects() []Object {
 		binding("kuorum:endpoint", "kuorum:endpoint", "User", users.UserEndpoint),
 		{flowSchemas + "kuorum-endpoint", `{"apiVersion":"flowcontrol.apiserver.k8s.io/v1","kind":"FlowSchema","metadata":{"name":"kuorum-endpoint"},"spec":{
 			"priorityLevelConfiguration":{"name":"exempt"},"matchingPrecedence":100,"rules":[{"subjects":[{"kind":"User","user":{"name":"` + users.UserEndpoint + `"}}],
-			"resourceRules":[{"apiGroups":[""],"resources":["namespaces"],"namespaces":["default"],"verbs":["get"]}]}]}}`},
+			"resourceRules":[{"apiGroups":[""],"resources":["namespaces"],"namespaces":["default"],"verbs":["get"]},
+			{"apiGroups":[""],"resources":["events"],"namespaces":["default"],"verbs":["watch"]}]}]}}`},
 	}
 }
 

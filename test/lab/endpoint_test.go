@@ -9,6 +9,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"kuorum/internal/endpoint"
 )
 
 const virtualIP = "198.18.0.254"
@@ -245,7 +247,7 @@ func TestTroubleOfAllMovesNoVirtualIP(t *testing.T) {
 	}
 }
 
-// TestBalancersSeeAPIServersWork: they read one object, for which they wait behind nobody, and may do nothing else.
+// TestBalancersSeeAPIServersWork: they read one object and watch another, for which they wait behind nobody, and may do nothing else.
 func TestBalancersSeeAPIServersWork(t *testing.T) {
 	l := threeServers(t)
 	l.awaitReady(t)
@@ -255,8 +257,10 @@ func TestBalancersSeeAPIServersWork(t *testing.T) {
 			"https://"+virtualIP+":6443/api/v1/"+path))
 	}
 	want := []string{"200", l.kubectl(t, "get", "flowschema", "kuorum-endpoint", "-o", "jsonpath={.metadata.uid}")}
-	if got := get("namespaces/default"); !slices.Equal(got, want) {
-		t.Errorf("a balancer is told %q, want %q", got, want)
+	for _, path := range []string{"namespaces/default", strings.TrimPrefix(endpoint.LeaderWatch, "/api/v1/") + "&timeoutSeconds=1"} {
+		if got := get(path); !slices.Equal(got, want) {
+			t.Errorf("of %s a balancer is told %q, want %q", path, got, want)
+		}
 	}
 	for _, other := range []string{"namespaces/kube-system", "namespaces", "secrets"} {
 		if got := get(other); got[0] != "403" {
