@@ -262,6 +262,9 @@ func (a *Agent) Run(ctx context.Context) error {
 	if a.place.astray {
 		a.options.Log.Warn("the node's address is not on this machine: it waits to be told where it is",
 			"address", a.machine.Node.Address, "has", a.place.addresses, "command", "kuorum node address")
+		if a.machine.Node.Role.RunsPods() {
+			a.newTables().Bypass(inner) // the balancer listens at that address
+		}
 	} else {
 		a.work(group, inner)
 	}
@@ -294,6 +297,7 @@ func (a *Agent) Run(ctx context.Context) error {
 	a.options.Log.Info("stopping the node's components")
 	stopping, done := context.WithTimeout(context.WithoutCancel(ctx), time.Minute)
 	defer done()
+	a.tables.Load().Bypass(stopping) // pods outlive the balancer, and may have leases to give up
 	if end != nil && !a.etcdFollows(stopping) {
 		a.supervisor.SetStopTimeout("kube-apiserver", hopelessStop)
 	}
@@ -312,7 +316,6 @@ func (a *Agent) Run(ctx context.Context) error {
 // depart ends what a removed node has to do with others, and its pods. It is false while those may need the
 // vote of its etcd member: the node stays then, until it is ordered to go in spite.
 func (a *Agent) depart(ctx context.Context) bool {
-	a.tables.Load().Bypass(ctx) // pods may have leases to give up
 	a.dropVIP(ctx)
 	if a.member != nil && !a.partInPeace(ctx) && !a.ordered.Load() {
 		a.options.Log.Warn("this node has been removed, and stays until its etcd member is off the list")

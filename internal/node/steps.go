@@ -203,15 +203,18 @@ func (a *Agent) podsBalancer() (b netpolicy.Balancer) {
 // keepTables leads the Services kube-dns and kubernetes to the machine itself, and has components write their rules
 // again when somebody has removed them.
 func (a *Agent) keepTables(ctx context.Context) {
-	restart := func(ctx context.Context, name string) error { return a.supervisor.Restart(ctx, name, nil) }
+	a.tables.Store(a.newTables())
+	a.tables.Load().Run(ctx)
+}
+
+func (a *Agent) newTables() *podnet.Tables {
 	spec := a.machine.Spec
-	tables := podnet.Tables{
+	return &podnet.Tables{
 		DNSService: spec.DNSServiceIP().String(), DNS: spec.Spec.DNS.Address,
 		APIService: spec.ServiceIP().String(), Balancer: a.podsBalancer().Address, Log: a.options.Log,
-		Restore: func() error { return servePods(a.machine) }, Restart: restart,
+		Restore: func() error { return servePods(a.machine) },
+		Restart: func(ctx context.Context, name string) error { return a.supervisor.Restart(ctx, name, nil) },
 	}
-	a.tables.Store(&tables)
-	tables.Run(ctx)
 }
 
 // keepZones has the machine's DNS serve what the cluster adds to it.

@@ -165,7 +165,7 @@ func (t Tables) load(ctx context.Context) (ok bool) {
 	return err == nil
 }
 
-// Bypass leaves new connections with the API to kube-proxy, since the balancer is about to stop, until end is called
+// Bypass leaves new connections with the API to kube-proxy, since the balancer is about to stop or has no address, until end is called
 // while ctx lasts, or Run begins anew. Both wait for nft, and log what fails. t may be nil: then there are no rules.
 func (t *Tables) Bypass(ctx context.Context) (end func()) {
 	if t == nil {

@@ -5,6 +5,7 @@ package lab_test
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"net"
 	"net/http"
@@ -85,7 +86,25 @@ func TestPoliciesNameTheAPIServers(t *testing.T) {
 	}
 }
 
-const serviceOfAPI = "10.96.0.1:443"
+// TestPodsOfANodeWithAnotherAddress, as DHCP may give it, keep the API though its balancer listens at the old one.
+func TestPodsOfANodeWithAnotherAddress(t *testing.T) {
+	afterShared(t)
+	l := ownLab(t, "astray", "--servers", "1", "--workers", "1")
+	l.awaitReady(t)
+	l.on(t, "w1", "sh", "-ec", `route=$(ip route show default); ip -4 address flush dev eth0; ip address add 198.18.0.77/24 dev eth0; ip route add $route`)
+	patiently(t, 30*time.Second, func() error {
+		if r := try(t, "-c", l.name, "lab", "console", "w1", "--", "sh", "-c", askService); r.code != 0 {
+			return errors.New(r.talk)
+		}
+		return nil
+	})
+}
+
+const (
+	serviceOfAPI = "10.96.0.1:443"
+	// askService succeeds if an API server answers there, whatever it says.
+	askService = "curl -ksS -m 3 -o /dev/null https://" + serviceOfAPI
+)
 
 // podNetwork is the path of a pod's network namespace.
 type podNetwork string

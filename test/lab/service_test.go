@@ -14,6 +14,8 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	discovery "k8s.io/client-go/kubernetes/typed/discovery/v1"
 	"k8s.io/client-go/tools/clientcmd"
+
+	"kuorum/internal/testnet"
 )
 
 // left is how long the Service kubernetes may list an API server that does
@@ -106,7 +108,7 @@ func TestServiceFollowsTheLiving(t *testing.T) {
 }
 
 // TestStoppedServerIsOffTheListFirst: pods are led elsewhere before a server that is
-// shut down in order stops anything.
+// shut down in order stops anything. Its own are told to end last, and have the API even then.
 func TestStoppedServerIsOffTheListFirst(t *testing.T) {
 	l := threeServers(t)
 	const victim = "cp2"
@@ -116,7 +118,12 @@ func TestStoppedServerIsOffTheListFirst(t *testing.T) {
 		l.awaitReady(t)
 	})
 	earlier := l.run(t, "logs", victim, "agent", "--tail", "1") // it has stopped in other tests
+	last := testnet.Talk(t, tests.command("-c", l.name, "lab", "console", victim, "--", "sh", "-c", `trap '`+askService+` 2>&1; echo $?' TERM; sleep 600 & echo here; wait`))
+	<-last.Lines
 	l.run(t, "lab", "stop", victim)
+	if word := <-last.Lines; word != "0" {
+		t.Errorf("who asks the API as it is told to end hears %q", word)
+	}
 	l.awaitLed(t, left, "cp1", "cp3")
 	log := l.run(t, "logs", victim, "agent", "--tail", "200")
 	before, _, stopped := strings.Cut(log[max(0, strings.LastIndex(log, earlier)):], "stopping the node's components")
