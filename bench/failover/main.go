@@ -4,7 +4,7 @@
 // scheduler lead. Probes start every 5 ms, writes every 10 and new connections every
 // 50, from the machines' own network.
 //
-//	go run ./bench/failover [-n 5] [-rounds 2] [-faults kill,freeze,cut,split,split-other,split-pair,api-kill,api-freeze,etcd-freeze,move,roll,burst] [-systems kuorum,guide,tuned,service] [-seen FILE]
+//	go run ./bench/failover [-n 5] [-rounds 2] [-faults kill,freeze,cut,split,split-other,split-pair,api-kill,api-freeze,etcd-freeze,move,roll,burst] [-systems kuorum,guide,tuned,service,worker] [-seen FILE]
 //
 // Fifty tries take hours. With -seen each is kept in FILE as it ends, and the table is of all
 // that the file has: those of earlier calls count.
@@ -13,7 +13,8 @@
 // the other, in rounds. "guide" has HAProxy and keepalived with the values of
 // kubeadm's guide for high availability, and etcd's own timers; "tuned" has the
 // same programs with the shortest values that are safe, and kuorum's timers.
-// "service" is kuorum as a pod with hostNetwork sees it, on a server that stays: at the Service kubernetes.
+// "service" is kuorum as a pod with hostNetwork sees it, on a server that stays: at the Service kubernetes. "worker" is the same
+// on a worker, which stays in a roll too.
 package main
 
 import (

@@ -32,8 +32,8 @@ type system struct {
 	name string
 	spec string // cluster.yaml below "spec:"
 	vip  string // HOST:PORT
-	// service, if there is one, is what probes ask in its place, from a server.
-	service string
+	// service, if there is one, is what probes ask in its place, from the worker, or else from a server.
+	service, worker string
 	// peer runs the balancer of others; nil: the lab's own.
 	peer *peer
 	// slow is how long the slowest recovery takes to watch; 0: no longer than ours.
@@ -50,6 +50,7 @@ func systems() []system {
 	return []system{
 		{name: "kuorum", spec: quick, vip: ours},
 		{name: "service", spec: quick, vip: ours, service: "10.96.0.1:443"},
+		{name: "worker", spec: quick + "  workers: 1\n", vip: ours, service: "10.96.0.1:443", worker: "w1"},
 		{name: "guide", spec: "  endpoint: {type: local}\n", vip: theirs, peer: &peer{haproxy: guideHAProxy, keepalived: guideKeepalived}, slow: time.Minute},
 		{name: "tuned", spec: quick + "  endpoint: {type: local}\n", vip: theirs, peer: &peer{haproxy: tunedHAProxy, keepalived: tunedKeepalived}, slow: 30 * time.Second},
 	}
@@ -188,7 +189,7 @@ func (s system) probes(ctx context.Context, victim, config string, every, length
 	return cmd, nil
 }
 
-// vantage is the process in whose network the probes run: the machines' switch, or the server that no fault hits.
+// vantage is the process in whose network the probes run: the machines' switch, or a node that stays.
 func (s system) vantage(ctx context.Context, victim string) (pid string, err error) {
 	if s.service == "" {
 		data, err := os.ReadFile(filepath.Join(labs, s.lab(), "lab.pid"))
@@ -210,15 +211,15 @@ func (s system) vantage(ctx context.Context, victim string) (pid string, err err
 	if err := json.Unmarshal([]byte(out), &list); err != nil {
 		return "", err
 	}
-	third := others(victim)[1]
+	node := cmp.Or(s.worker, others(victim)[1])
 	for _, lab := range list.Items {
 		for _, m := range lab.Machines {
-			if lab.Name == s.lab() && m.Name == third {
+			if lab.Name == s.lab() && m.Name == node {
 				return m.PID.String(), nil
 			}
 		}
 	}
-	return "", fmt.Errorf("lab %s has no machine %s", s.lab(), third)
+	return "", fmt.Errorf("lab %s has no machine %s", s.lab(), node)
 }
 
 // overload is a second prober. What it sees does not count.
