@@ -281,13 +281,14 @@ func balancer(m Machine) Component {
 	listen, vip := virtualIP(m)
 	text := fmt.Sprintf(`listen: ["127.0.0.1:%[1]d", "%[2]s:%[1]d"%[9]s]
 status: 127.0.0.1:%[3]d
+control: %[12]s
 local: "%[4]s"
 records: %[11]s
 ca: %[5]s
 cert: %[6]s
 key: %[7]s
 %[10]sbackends:
-%[8]s`, PortAPI, m.Node.Address, portStatus, local, pki("ca.crt"), pki("endpoint.crt"), pki("endpoint.key"), backends.String(), listen, vip, RecordDir)
+%[8]s`, PortAPI, m.Node.Address, portStatus, local, pki("ca.crt"), pki("endpoint.crt"), pki("endpoint.key"), backends.String(), listen, vip, RecordDir, EndpointSocket)
 	// Every connection of the node goes through it: servers come and go
 	// without a restart (ADR 0014).
 	file := config("endpoint.yaml", []byte(text))
@@ -313,14 +314,13 @@ key: %[7]s
 // balancerVersion is raised with each change of what the balancer's file may have, or
 // of what its agent asks it: a running one is adopted by the next agent, also when that
 // is another kuorum's.
-const balancerVersion = "KUORUM_ENDPOINT=4"
+const balancerVersion = "KUORUM_ENDPOINT=5"
 
 // EndpointStatus is where a node's balancer tells how it is, to this machine alone.
 const EndpointStatus = "http://127.0.0.1:6442"
 
-// VIPSocket is where a server's balancer takes orders to move the virtual IP,
-// see endpoint.MovePath. Root alone may write to it.
-const VIPSocket = RunDir + "/vip.sock"
+// EndpointSocket is where a node's balancer takes orders, see endpoint.Control. Root alone may write to it.
+const EndpointSocket = RunDir + "/endpoint.sock"
 
 // VIPHistory is where a server's balancer remembers when it took and gave up the
 // virtual IP, see endpoint.VIP.
@@ -349,9 +349,8 @@ func virtualIP(m Machine) (listen, section string) {
   rank: %d
   id: %d
   interval: %s
-  control: %s
   history: %s
-`, e.Address, m.Node.Address, strings.Join(peers, ", "), rank, e.VIP.ID, e.VIP.Interval, VIPSocket, VIPHistory)
+`, e.Address, m.Node.Address, strings.Join(peers, ", "), rank, e.VIP.ID, e.VIP.Interval, VIPHistory)
 }
 
 // vipEnv changes with what a running balancer cannot follow.

@@ -78,6 +78,8 @@ type Config struct {
 	// Status is the loopback address (IP:PORT) of the plain HTTP status
 	// server; empty means none.
 	Status string `json:"status,omitempty"`
+	// Control is where it takes orders, from root only; empty means nowhere.
+	Control Control `json:"control,omitempty"`
 }
 
 // VIP is the virtual IP that this machine may hold, as one of the servers.
@@ -93,9 +95,6 @@ type VIP struct {
 	Rank     int              `json:"rank"`
 	ID       int              `json:"id"`
 	Interval cluster.Duration `json:"interval"`
-	// Control is the path of a unix socket, for root only, that takes orders to
-	// move the address (MovePath), and tells of its clients (ClientsPath).
-	Control string `json:"control"`
 	// History is the path of the file that remembers when this machine has taken and
 	// given up the address, and why: a ledger.File of cluster.VIPChange. Empty: none.
 	History string `json:"history,omitempty"`

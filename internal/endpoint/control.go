@@ -56,34 +56,48 @@ const maxList = 4 << 20
 const remembered = 1000
 
 // obey takes orders until ctx is done.
-func (k *keeper) obey(ctx context.Context) error {
-	control, err := k.listen(ctx)
+func (b *Balancer) obey(ctx context.Context) error {
+	control, err := b.cfg.Control.listen(ctx)
 	if err != nil {
-		return fmt.Errorf("cannot take orders: %w", err)
+		return err
 	}
-	server := &http.Server{Handler: k.orders(), ReadHeaderTimeout: 5 * time.Second}
+	server := &http.Server{Handler: b.orders(), ReadHeaderTimeout: 5 * time.Second}
 	defer context.AfterFunc(ctx, func() { _ = server.Close() })()
 	if err := server.Serve(control); !errors.Is(err, http.ErrServerClosed) {
-		return fmt.Errorf("cannot take orders: %w", err)
+		return err
 	}
 	return nil
 }
 
 // listen makes the control socket; what an earlier process left is replaced. None
 // but root may write in its directory.
-func (k *keeper) listen(ctx context.Context) (net.Listener, error) {
-	path := k.config().Control
+func (c Control) listen(ctx context.Context) (net.Listener, error) {
+	path := string(c)
 	if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("cannot replace the old control socket: %w", err)
 	}
 	ln, err := (&net.ListenConfig{}).Listen(ctx, "unix", path)
 	if err != nil {
-		return nil, fmt.Errorf("cannot make the control socket of the virtual IP: %w", err)
+		return nil, fmt.Errorf("cannot make the control socket: %w", err)
 	}
 	if err := os.Chmod(path, 0o600); err != nil {
 		return nil, errors.Join(err, ln.Close())
 	}
 	return ln, nil
+}
+
+func (b *Balancer) orders() http.Handler {
+	mux := http.NewServeMux()
+	mux.HandleFunc("POST "+PartPath, func(w http.ResponseWriter, r *http.Request) {
+		if err := b.pool.partFrom(r.Context(), r.URL.Query().Get("address")); err != nil {
+			http.Error(w, err.Error(), http.StatusConflict)
+		}
+	})
+	mux.HandleFunc("POST "+LullPath, func(http.ResponseWriter, *http.Request) { b.pool.beginLull() })
+	if b.keeper != nil {
+		mux.Handle(VIPPath+"/", b.keeper.orders())
+	}
+	return mux
 }
 
 func (k *keeper) orders() http.Handler {
@@ -98,12 +112,6 @@ func (k *keeper) orders() http.Handler {
 			http.Error(w, err.Error(), http.StatusConflict)
 		}
 	})
-	mux.HandleFunc("POST "+PartPath, func(w http.ResponseWriter, r *http.Request) {
-		if err := k.partFrom(r.Context(), r.URL.Query().Get("address")); err != nil {
-			http.Error(w, err.Error(), http.StatusConflict)
-		}
-	})
-	mux.HandleFunc("POST "+LullPath, func(http.ResponseWriter, *http.Request) { k.lull() })
 	mux.HandleFunc("GET "+ClientsPath, func(w http.ResponseWriter, r *http.Request) {
 		since, _ := strconv.ParseUint(r.URL.Query().Get("since"), 10, 64) // no number: nothing is known
 		writeJSON(w, k.clients.Wait(r.Context(), since))

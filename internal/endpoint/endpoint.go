@@ -90,6 +90,15 @@ func (b *Balancer) serve(ctx context.Context, fronts []net.Listener, status net.
 	return group.Wait()
 }
 
+// again runs a task until ctx is done, anew a second after each failure: a balancer is worth a lot without it.
+func again(ctx context.Context, log *slog.Logger, task string, do func(context.Context) error) {
+	for more := ctx.Err() == nil; more; more = wait(ctx, time.Second) {
+		if err := do(ctx); err != nil {
+			log.ErrorContext(ctx, "a task has failed, will try again", "task", task, "error", err)
+		}
+	}
+}
+
 // Run serves what the configuration file at path says and follows changes of
 // its backends. It blocks until ctx is done, gives the virtual IP up, closes all
 // connections, each at a moment at which its client seems to wait for no answer, within
@@ -115,12 +124,17 @@ func Run(ctx context.Context, path string, repeaters vrrp.Repeaters, log *slog.L
 	}
 	if cfg.VIP != nil {
 		b.keeper = newKeeper(*cfg.VIP, log)
-		b.keeper.partFrom, b.keeper.lull, b.keeper.shun, b.keeper.repeaters = b.pool.partFrom, b.pool.beginLull, b.pool.shun, repeaters
+		b.keeper.shun, b.keeper.repeaters = b.pool.shun, repeaters
 	}
 	fronts, status, err := b.listen(ctx)
 	if err != nil {
 		return err
 	}
+	return b.run(ctx, fronts, status, &follower{balancer: b, path: path, seen: data})
+}
+
+// run is Run once the balancer listens.
+func (b *Balancer) run(ctx context.Context, fronts []net.Listener, status net.Listener, f *follower) error {
 	serving, end := context.WithCancel(context.WithoutCancel(ctx))
 	defer end()
 	group, serving := errgroup.WithContext(serving)
@@ -129,14 +143,22 @@ func Run(ctx context.Context, path string, repeaters vrrp.Repeaters, log *slog.L
 		defer end()
 		return b.partAt(ctx, serving)
 	})
+	running, cancel := context.WithCancel(ctx) // ends as it begins to part, or fails
+	defer cancel()
+	defer context.AfterFunc(serving, cancel)()
+	if b.cfg.Control != "" {
+		group.Go(func() error {
+			again(running, b.log, "take orders", b.obey)
+			return nil
+		})
+	}
 	if b.keeper != nil {
 		group.Go(func() error {
-			b.keeper.run(ctx, serving, b.pool.outlook)
+			b.keeper.run(running, serving, b.pool.outlook)
 			return nil
 		})
 	}
 	group.Go(func() error {
-		f := follower{balancer: b, path: path, seen: data}
 		watch(serving, FollowInterval, nil, f.look)
 		return nil
 	})

@@ -142,34 +142,41 @@ func TestFixedChangesSeesEveryOtherField(t *testing.T) {
 	}
 }
 
-// The whole way from the file to connections, while a client stays connected.
-func TestRunFollowsItsFile(t *testing.T) {
-	a := newAuthority(t)
-	s1, s2, s3 := newAPIServer(t, a, "s1"), newAPIServer(t, a, "s2"), newAPIServer(t, a, "s3")
+// runBalancer is Run until the test ends. It gives cfg its addresses, and writes it to path.
+func runBalancer(t *testing.T, a *authority, cfg *Config) (b *balancer, path string) {
+	t.Helper()
 	front, status := localListener(t), localListener(t)
-	config := func(local string, servers ...*apiServer) Config {
-		cfg := testConfig(a, servers...)
-		cfg.Listen, cfg.Status, cfg.Local = []string{front.Addr().String()}, status.Addr().String(), local
-		cfg.DrainTimeout = cluster.Duration(300 * time.Millisecond)
-		return cfg
-	}
-	path := writeConfig(t, config("", s1, s2))
+	cfg.Listen, cfg.Status = []string{front.Addr().String()}, status.Addr().String()
+	path = writeConfig(t, *cfg)
 	_, _ = front.Close(), status.Close()
-
-	b := &balancer{t: t, front: front.Addr().String(), status: status.Addr().String(), roots: a.pool, log: &syncBuffer{}}
+	b = &balancer{t: t, front: cfg.Listen[0], status: cfg.Status, roots: a.pool, log: &syncBuffer{}}
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error, 1)
 	go func() {
 		done <- Run(ctx, path, nil, slog.New(slog.NewTextHandler(io.MultiWriter(b.log, t.Output()), nil)))
 	}()
-	defer func() {
+	t.Cleanup(func() {
 		cancel()
 		if err := <-done; err != nil {
 			t.Errorf("run: %v", err)
 		}
 		noGoroutineLeft(t)
-	}()
+	})
 	eventually(t, "the balancer listens", func() bool { return b.log.count("balancer started") == 1 })
+	return b, path
+}
+
+// The whole way from the file to connections, while a client stays connected.
+func TestRunFollowsItsFile(t *testing.T) {
+	a := newAuthority(t)
+	s1, s2, s3 := newAPIServer(t, a, "s1"), newAPIServer(t, a, "s2"), newAPIServer(t, a, "s3")
+	cfg := testConfig(a, s1, s2)
+	cfg.DrainTimeout = cluster.Duration(300 * time.Millisecond)
+	b, path := runBalancer(t, a, &cfg)
+	config := func(local string, servers ...*apiServer) Config {
+		cfg.Local, cfg.Backends = local, testConfig(a, servers...).Backends
+		return cfg
+	}
 	b.await(Healthy, s1, s2)
 	onFirst, onSecond := b.connectTo(s1), b.connectTo(s2)
 

@@ -3,6 +3,7 @@ package endpoint
 import (
 	"context"
 	"net/netip"
+	"path/filepath"
 	"strings"
 	"sync"
 	"testing"
@@ -236,4 +237,20 @@ func TestPartsFromOne(t *testing.T) {
 		connect(2)
 		have("it is well all the same", 4, 6)
 	})
+}
+
+// TestPartsByOrder, also where no virtual IP can be, as on a worker.
+func TestPartsByOrder(t *testing.T) {
+	a := newAuthority(t)
+	s1, s2 := newAPIServer(t, a, "s1"), newAPIServer(t, a, "s2")
+	cfg := testConfig(a, s1, s2)
+	cfg.Control = Control(filepath.Join(t.TempDir(), "x.sock"))
+	b, _ := runBalancer(t, a, &cfg)
+	b.await(Healthy, s1, s2)
+	client := b.connectTo(s1)
+	eventually(t, "it takes the order", func() bool { return cfg.Control.Part(t.Context(), cfg.Backends[0].Address) == nil })
+	client.awaitClose()
+	if got := count(b.connectMany(4)); got["s1"] != 0 {
+		t.Errorf("new connections are %v", got)
+	}
 }

@@ -38,10 +38,6 @@ type keeper struct {
 	open    func() (tickler, error)
 	history *ledger.File[cluster.VIPChange] // nil: nowhere
 	turns   chan vrrp.Change                // that history does not have yet
-	// partFrom sends the clients of a backend elsewhere; nil but in a whole balancer.
-	partFrom func(ctx context.Context, address string) error
-	// lull begins one; nil but in a whole balancer.
-	lull func()
 	// shun has new clients led to other machines than that one; nil but in a whole balancer. It must not block.
 	shun func(machine netip.Addr)
 	// repeaters speak for the router while this process, through which all clients go, gets no processor.
@@ -82,19 +78,15 @@ func newKeeper(cfg VIP, log *slog.Logger) *keeper {
 // and left connections here it returns when serving is done as well. Without a virtual IP
 // a balancer is worth a lot still, so what fails here is logged, and tried again.
 func (k *keeper) run(ctx, serving context.Context, outlook func() (lit bool, r reach)) {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	defer context.AfterFunc(serving, cancel)()
 	var all sync.WaitGroup
 	defer all.Wait()
 	all.Go(func() { k.follow(ctx, outlook) })
 	all.Go(func() { beat(ctx, k.tick) }) // it may wait for nft, and the router must not
-	all.Go(func() { k.again(ctx, k.obey) })
 	all.Go(func() { k.react(ctx) })
 	over := make(chan struct{})
 	defer close(over) // the last that is remembered is that the address was given up
 	all.Go(func() { k.remember(over) })
-	k.again(ctx, func(ctx context.Context) error { return k.takePart(ctx, serving) })
+	again(ctx, k.log, "keep the virtual IP", func(ctx context.Context) error { return k.takePart(ctx, serving) })
 }
 
 // part closes the connections that have lost the address as this balancer stops; those
@@ -102,19 +94,6 @@ func (k *keeper) run(ctx, serving context.Context, outlook func() (lit bool, r r
 func (k *keeper) part() {
 	if !k.moves().Stays() {
 		k.clients.Close()
-	}
-}
-
-// again does something until ctx is done, a second after each failure.
-func (k *keeper) again(ctx context.Context, do func(context.Context) error) {
-	for ctx.Err() == nil {
-		if err := do(ctx); err != nil {
-			k.log.ErrorContext(ctx, "cannot keep the virtual IP as asked, will try again", "error", err)
-		}
-		select {
-		case <-ctx.Done():
-		case <-time.After(time.Second):
-		}
 	}
 }
 

@@ -31,7 +31,7 @@ import (
 func testVIP() VIP {
 	return VIP{
 		Address: "198.18.0.254", Own: "198.18.0.11", Peers: []string{"198.18.0.12", "198.18.0.13"},
-		Rank: 1, ID: 51, Interval: cluster.Duration(100 * time.Millisecond), Control: "/run/x.sock",
+		Rank: 1, ID: 51, Interval: cluster.Duration(100 * time.Millisecond),
 	}
 }
 
@@ -379,20 +379,20 @@ func TestRemembersTheAddress(t *testing.T) {
 // TestControlSocket: the list of clients, as news and as told by others, over a real
 // socket.
 func TestControlSocket(t *testing.T) {
-	cfg := testVIP()
-	cfg.Control = filepath.Join(t.TempDir(), "x.sock")
+	cfg, socket := testVIP(), filepath.Join(t.TempDir(), "x.sock")
 	k := newKeeper(cfg, slog.New(slog.DiscardHandler))
+	b := &Balancer{cfg: Config{Control: Control(socket)}, keeper: k}
 	ctx, cancel := context.WithCancel(t.Context())
 	var all sync.WaitGroup
-	all.Go(func() { k.again(ctx, k.obey) })
+	all.Go(func() { again(ctx, k.log, "take orders", b.obey) })
 	defer all.Wait()
 	defer cancel()
 	eventually(t, "the socket is there", func() bool {
-		info, err := os.Stat(cfg.Control)
+		info, err := os.Stat(socket)
 		return err == nil && info.Mode().Perm() == 0o600
 	})
 	dial := func(ctx context.Context, _, _ string) (net.Conn, error) {
-		return (&net.Dialer{}).DialContext(ctx, "unix", cfg.Control)
+		return (&net.Dialer{}).DialContext(ctx, "unix", socket)
 	}
 	client := &http.Client{Transport: &http.Transport{DialContext: dial, DisableKeepAlives: true}}
 	list := func(since uint64) (l tickle.List) {

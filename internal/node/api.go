@@ -131,11 +131,13 @@ func (a *Agent) membersAPI() http.Handler {
 		mux.HandleFunc("GET "+history.Path, serve(a.tellHistory))
 	}
 	a.keysAPI(mux)
+	if a.machine.Node.Role.RunsPods() {
+		mux.HandleFunc("POST "+apiservice.PartPath, a.partFrom(balancerControl))
+	}
 	if a.server != nil {
 		mux.HandleFunc("GET "+apiservice.Path, serve(func(r *http.Request, _ nothing) (apiservice.View, error) {
 			return a.server.service.View(r.Context())
 		}))
-		mux.HandleFunc("POST "+apiservice.PartPath, a.partFrom(balancerControl))
 		mux.HandleFunc("POST "+lull.Path, a.beginLull(balancerControl))
 		more := http.NewServeMux()
 		a.server.memberAPI(more)

@@ -387,7 +387,7 @@ func (a *Agent) keepService(ctx context.Context) {
 	a.server.service.Run(ctx, func() []cluster.Node { return a.spec.Load().Servers() })
 }
 
-// yieldService has pods led to the other servers' API servers before this one's stops.
+// yieldService has kube-proxy lead to the other servers' API servers before this one's stops.
 func (a *Agent) yieldService(ctx context.Context) {
 	if err := a.server.service.Leave(ctx); err != nil {
 		a.options.Log.Info("the Service kubernetes is not told that this server stops", "reason", err)

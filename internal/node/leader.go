@@ -176,7 +176,7 @@ func (a *Agent) yieldLeads(ctx context.Context) {
 	var all sync.WaitGroup
 	all.Go(func() { a.yieldVIP(limited) })
 	all.Go(func() { a.yieldService(limited) })
-	all.Go(func() { a.yieldAPI(ctx, a.spec.Load().Servers()) })
+	all.Go(func() { a.yieldAPI(ctx) })
 	all.Go(func() { a.yieldLeases(limited) })
 	all.Wait()
 }
@@ -204,17 +204,16 @@ func (a *Agent) stopComponents(ctx context.Context) error {
 	return errors.Join(a.supervisor.Stop(ctx, "endpoint"), a.supervisor.Stop(ctx))
 }
 
-// yieldAPI has the balancers of all servers send the clients of this one's API server
+// yieldAPI has the balancers of all servers and workers send the clients of this one's API server
 // elsewhere before that stops: it answers some with an error while it does.
-// Without a virtual IP nobody but the nodes uses the balancers, and these try again.
-func (a *Agent) yieldAPI(ctx context.Context, servers []cluster.Node) {
-	if !a.spec.Load().ServersHoldVIP() {
-		return
-	}
+func (a *Agent) yieldAPI(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, parting.Patient+time.Second)
 	defer cancel()
 	var all sync.WaitGroup
-	for _, n := range servers {
+	for _, n := range a.spec.Load().Spec.Nodes {
+		if !n.Role.RunsPods() {
+			continue
+		}
 		all.Go(func() {
 			err := a.agents.Call(ctx, n.Address, apiservice.PartPath, apiservice.Parting{Name: a.machine.Node.Name}, nil)
 			if err != nil {
@@ -338,7 +337,7 @@ func (a *Agent) passVIP(ctx context.Context, balancer endpoint.Control, servers 
 }
 
 // balancerControl is that of this machine's balancer.
-const balancerControl endpoint.Control = component.VIPSocket
+const balancerControl endpoint.Control = component.EndpointSocket
 
 func newsSince(path string, since uint64) string {
 	return path + "?since=" + strconv.FormatUint(since, 10)

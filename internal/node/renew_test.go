@@ -47,7 +47,7 @@ type village struct {
 
 // control is where a server's balancer would take orders.
 func (v *village) control(name string) endpoint.Control {
-	return endpoint.Control(filepath.Join(v.agents[name].etc, "vip.sock"))
+	return endpoint.Control(filepath.Join(v.agents[name].etc, "control.sock"))
 }
 
 func newVillage(t *testing.T) *village {
@@ -132,9 +132,9 @@ func (v *village) settle(t *testing.T, n cluster.Node) {
 	}
 	if n.Role == cluster.RoleServer {
 		mux.Handle("GET "+clientsPath, membersOnly(a.tellClients(v.life, v.control(n.Name))))
-		mux.Handle("POST "+apiservice.PartPath, membersOnly(a.partFrom(v.control(n.Name))))
 		mux.Handle("POST "+lull.Path, membersOnly(a.beginLull(v.control(n.Name))))
 	}
+	mux.Handle("POST "+apiservice.PartPath, membersOnly(a.partFrom(v.control(n.Name))))
 	mux.Handle("/", membersOnly(a.membersAPI()))
 	web := httptest.NewUnstartedServer(mux)
 	if err := web.Listener.Close(); err != nil {

@@ -379,7 +379,7 @@ func (a *Agent) freeAPI(ctx context.Context) {
 	if a.server == nil || a.place.astray || len(a.spec.Load().Servers()) < 2 {
 		return
 	}
-	a.yieldAPI(context.WithoutCancel(ctx), a.spec.Load().Servers())
+	a.yieldAPI(context.WithoutCancel(ctx))
 }
 
 // link makes path lead to target. Something else of that name is left alone:

@@ -333,12 +333,12 @@ func TestClientsOfTheVirtualIP(t *testing.T) {
 	}
 }
 
-// TestClientsAreSentElsewhere: the balancers of all servers are told of one whose API
+// TestClientsAreSentElsewhere: the balancers of all servers and workers are told of one whose API
 // server is about to stop, by itself or by an administrator.
 func TestClientsAreSentElsewhere(t *testing.T) {
 	v := newVillage(t)
 	told := make(chan string, 10)
-	for _, name := range []string{"cp1", "cp2"} {
+	for _, name := range []string{"cp1", "cp2", "w1"} {
 		mux := http.NewServeMux()
 		mux.HandleFunc("POST "+endpoint.PartPath, func(w http.ResponseWriter, r *http.Request) {
 			address := r.URL.Query().Get("address")
@@ -372,10 +372,13 @@ func TestClientsAreSentElsewhere(t *testing.T) {
 		t.Errorf("its balancer does not, and that is %v", err)
 	}
 	<-told
-	v.agents["cp1"].yieldAPI(t.Context(), v.spec.Servers())
-	got := []string{<-told, <-told}
+	v.agents["cp1"].yieldAPI(t.Context())
+	var got []string
+	for range len(told) {
+		got = append(got, <-told)
+	}
 	slices.Sort(got)
-	if diff := cmp.Diff([]string{"cp1 " + address("cp1"), "cp2 " + address("cp1")}, got); diff != "" {
+	if diff := cmp.Diff([]string{"cp1 " + address("cp1"), "cp2 " + address("cp1"), "w1 " + address("cp1")}, got); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)
 	}
 }

@@ -122,6 +122,9 @@ func TestRotateAuthorities(t *testing.T) {
 		t.Errorf("pods were\n%s\nand are\n%s", pods, after)
 	}
 	l.oldIsOver(t, oldConfig, oldToken)
+	if log := l.run(t, "logs", "w1", "endpoint"); !strings.Contains(log, "its clients were sent elsewhere") {
+		t.Errorf("the worker has not heard that API servers are replaced:\n%s", log)
+	}
 	l.podTokensEnd(t, podToken)
 	l.run(t, "lab", "add")
 	l.run(t, "lab", "add", "--role", "worker", "w9")
