@@ -5,6 +5,7 @@ package lull
 
 import (
 	"context"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -12,7 +13,7 @@ import (
 	"kuorum/internal/cluster"
 )
 
-// Path of a server's agent takes POST without arguments, from a server, a node with a member of etcd, or an
+// Path of a server's or worker's agent takes POST without arguments, from a server, a node with a member of etcd, or an
 // administrator: a lull has begun at its balancer when it answers.
 const Path = "/v1/lull"
 
@@ -28,6 +29,8 @@ const (
 	latecomers = 200 * time.Millisecond
 	// patience bounds each asking.
 	patience = 500 * time.Millisecond
+	// mostWorkers are asked, at a millisecond or two for each handshake. Hundreds would make the servers late, whose lulls count most.
+	mostWorkers = 32
 )
 
 // Gate is where what clients send waits during a lull. The zero value is open. It may be used by several goroutines.
@@ -47,15 +50,16 @@ func (g *Gate) Shut() time.Duration {
 	return 0
 }
 
-// Await has a lull begin at the balancers that carry the cluster's virtual IP, and returns when etcd's lead should be handed over: 40 to
+// Await has a lull begin at the balancers of the servers, and of the workers unless they are over 32, and returns when etcd's lead should be handed over: 40 to
 // 60 ms after the first has begun. If one is late for that, all that have answered are asked once more: the busiest, whose lull counts
-// most, is the likeliest to be. Where none answers, or there are none, it returns at once or after half a second, and the handover
-// is as etcd's own. begin must end with its context; it is called for all servers at a time, and not waited for beyond that.
+// most, is the likeliest to be. Where none answers it returns at once or after half a second, and the handover
+// is as etcd's own. begin must end with its context; it is called for all nodes at a time, and not waited for beyond that.
 func Await(ctx context.Context, spec *cluster.Spec, begin func(context.Context, cluster.Node) error) {
-	if !spec.ServersHoldVIP() {
-		return
+	nodes := spec.Servers()
+	if workers := spec.Workers(); len(workers) <= mostWorkers {
+		nodes = slices.Concat(nodes, workers)
 	}
-	begun, first := ask(ctx, spec.Servers(), begin, latecomers)
+	begun, first := ask(ctx, nodes, begin, latecomers)
 	if time.Since(first) > stragglers {
 		begun, _ = ask(ctx, begun, begin, stragglers)
 	}
@@ -68,13 +72,13 @@ func Await(ctx context.Context, spec *cluster.Spec, begin func(context.Context, 
 	}
 }
 
-// ask returns the servers whose lull has begun, within that time after the first, and when that one's did.
-func ask(ctx context.Context, servers []cluster.Node, begin func(context.Context, cluster.Node) error, within time.Duration) (begun []cluster.Node, first time.Time) {
+// ask returns the nodes whose lull has begun, within that time after the first, and when that one's did.
+func ask(ctx context.Context, nodes []cluster.Node, begin func(context.Context, cluster.Node) error, within time.Duration) (begun []cluster.Node, first time.Time) {
 	ctx, enough := context.WithTimeout(ctx, patience)
 	defer enough()
 	var mu sync.Mutex
 	var all sync.WaitGroup
-	for _, n := range servers {
+	for _, n := range nodes {
 		all.Go(func() {
 			if begin(ctx, n) != nil {
 				return

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -41,29 +42,26 @@ func TestAwait(t *testing.T) {
 	const ms, silent, refuses = time.Millisecond, time.Hour, -1
 	type answers [3][2]time.Duration // of the servers, the first time that each is asked and the second
 	for name, tc := range map[string]struct {
-		endpoint cluster.EndpointType
-		answers  answers
-		want     time.Duration
-		lulls    int // that go on at the end
+		answers answers
+		want    time.Duration
+		lulls   int // that go on at the end
 	}{
-		"all answer":           {cluster.EndpointVIP, answers{{ms}, {5 * ms}, {3 * ms}}, 5*ms + ebb, 3},
-		"all are slow":         {cluster.EndpointVIP, answers{{300 * ms}, {305 * ms}, {301 * ms}}, 305*ms + ebb, 3},
-		"one is late at first": {cluster.EndpointVIP, answers{{120 * ms, 2 * ms}, {ms, ms}, {ms, ms}}, 122*ms + ebb, 3},
-		"one is always late":   {cluster.EndpointVIP, answers{{150 * ms, 150 * ms}, {ms, ms}, {ms, ms}}, 151*ms + stragglers + ebb, 3}, // its first still lasts
-		"one is off":           {cluster.EndpointVIP, answers{{silent, silent}, {5 * ms, ms}, {3 * ms, ms}}, 4*ms + latecomers + ebb, 2},
-		"one is off, and the others are slow at first": {cluster.EndpointVIP, answers{{silent}, {400 * ms, ms}, {400 * ms, ms}}, patience + ms + ebb, 2},
-		"one refuses at once":                          {cluster.EndpointVIP, answers{{refuses}, {50 * ms}, {50 * ms}}, 50*ms + ebb, 2},
-		"all refuse":                                   {cluster.EndpointVIP, answers{{refuses}, {refuses}, {refuses}}, 0, 0},
-		"all are off":                                  {cluster.EndpointVIP, answers{{silent}, {silent}, {silent}}, patience, 0},
-		"balancers are others":                         {cluster.EndpointHAProxy, answers{{ms}, {ms}, {ms}}, 0, 0},
+		"all answer":           {answers{{ms}, {5 * ms}, {3 * ms}}, 5*ms + ebb, 3},
+		"all are slow":         {answers{{300 * ms}, {305 * ms}, {301 * ms}}, 305*ms + ebb, 3},
+		"one is late at first": {answers{{120 * ms, 2 * ms}, {ms, ms}, {ms, ms}}, 122*ms + ebb, 3},
+		"one is always late":   {answers{{150 * ms, 150 * ms}, {ms, ms}, {ms, ms}}, 151*ms + stragglers + ebb, 3}, // its first still lasts
+		"one is off":           {answers{{silent, silent}, {5 * ms, ms}, {3 * ms, ms}}, 4*ms + latecomers + ebb, 2},
+		"one is off, and the others are slow at first": {answers{{silent}, {400 * ms, ms}, {400 * ms, ms}}, patience + ms + ebb, 2},
+		"one refuses at once":                          {answers{{refuses}, {50 * ms}, {50 * ms}}, 50*ms + ebb, 2},
+		"all refuse":                                   {answers{{refuses}, {refuses}, {refuses}}, 0, 0},
+		"all are off":                                  {answers{{silent}, {silent}, {silent}}, patience, 0},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				spec, err := cluster.NewApart("demo", 0, 3, 1)
+				spec, err := cluster.NewApart("demo", 0, 3, 0)
 				if err != nil {
 					t.Fatal(err)
 				}
-				spec.Spec.Endpoint.Type = tc.endpoint
 				var asked [3]int
 				var gates [3]Gate
 				begun := time.Now()
@@ -98,4 +96,24 @@ func shut(gates []Gate) (n int) {
 		}
 	}
 	return n
+}
+
+func TestWhoIsAsked(t *testing.T) {
+	for workers, want := range map[int]int{0: 3, 2: 5, 32: 35, 33: 3} {
+		synctest.Test(t, func(t *testing.T) {
+			spec, err := cluster.NewApart("demo", 3, 3, workers)
+			if err != nil {
+				t.Fatal(err)
+			}
+			spec.Spec.Endpoint.Type = cluster.EndpointLocal
+			var asked atomic.Int64
+			Await(t.Context(), spec, func(context.Context, cluster.Node) error {
+				asked.Add(1)
+				return nil
+			})
+			if got := int(asked.Load()); got != want {
+				t.Errorf("with %d workers %d nodes are asked, want %d", workers, got, want)
+			}
+		})
+	}
 }

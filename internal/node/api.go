@@ -133,12 +133,12 @@ func (a *Agent) membersAPI() http.Handler {
 	a.keysAPI(mux)
 	if a.machine.Node.Role.RunsPods() {
 		mux.HandleFunc("POST "+apiservice.PartPath, a.partFrom(balancerControl))
+		mux.HandleFunc("POST "+lull.Path, a.beginLull(balancerControl))
 	}
 	if a.server != nil {
 		mux.HandleFunc("GET "+apiservice.Path, serve(func(r *http.Request, _ nothing) (apiservice.View, error) {
 			return a.server.service.View(r.Context())
 		}))
-		mux.HandleFunc("POST "+lull.Path, a.beginLull(balancerControl))
 		more := http.NewServeMux()
 		a.server.memberAPI(more)
 		more.HandleFunc("POST "+membership.RenewPath, serve(a.renewOther))
