@@ -29,19 +29,19 @@ type lobby struct {
 
 // source is an address that clients come from.
 type source struct {
-	address netip.Addr
-	clients list.List // of *place, the oldest first
-	free    int       // so many are not held against it
-	rank    int
+	address             netip.Addr
+	clients, unanswered list.List // of *place, the oldest first
+	free                int       // so many are not held against it
+	rank                int
 }
 
 func (s *source) size() int { return s.clients.Len() - s.free }
 
 // place is that of a client in the lobby.
 type place struct {
-	client                 *Conn
-	from                   *source // nil when it has left
-	inSource, inUnanswered *list.Element
+	client                                  *Conn
+	from                                    *source // nil when it has left
+	inSource, inOwnUnanswered, inUnanswered *list.Element
 }
 
 func newLobby(log *slog.Logger) (*lobby, error) {
@@ -70,7 +70,7 @@ func (l *lobby) add(client *Conn, from netip.Addr) (p, surplus *place) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	p = &place{client: client, from: l.source(from)}
-	p.inSource, p.inUnanswered = p.from.clients.PushBack(p), l.unanswered.PushBack(p)
+	p.inSource, p.inOwnUnanswered, p.inUnanswered = p.from.clients.PushBack(p), p.from.unanswered.PushBack(p), l.unanswered.PushBack(p)
 	heap.Fix(&l.ranking, p.from.rank)
 	if l.clients++; l.clients <= l.room {
 		return p, nil
@@ -84,7 +84,9 @@ func (l *lobby) add(client *Conn, from netip.Addr) (p, surplus *place) {
 func (l *lobby) answered(p *place) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.unanswered.Remove(p.inUnanswered)
+	if p.from != nil {
+		l.endWait(p)
+	}
 }
 
 func (l *lobby) leave(p *place) {
@@ -96,13 +98,16 @@ func (l *lobby) leave(p *place) {
 }
 
 // makesWay is who goes for a new client. Anybody can connect and say nothing, or never end a first message, and a real client does not
-// wait for long: where many wait it is the oldest of them. But anybody gets an answer to a hello of TLS, too, and programs leak connections: else it is
-// the newest of the largest source, unless the new one's is as large. The caller has l.mu, as for all below.
+// wait for long: where many wait it is one of them. But anybody gets an answer to a hello of TLS, too, and programs leak connections: else it is
+// one of the largest source. The caller has l.mu, as for all below.
 func (l *lobby) makesWay(newcomer *place) *place {
-	if l.unanswered.Len() > l.room/4 {
+	largest, waiting := l.ranking[0], l.unanswered.Len()
+	switch many := waiting > l.room/4; {
+	case many && largest.unanswered.Len() > waiting/2:
+		return largest.unanswered.Front().Value.(*place)
+	case many:
 		return l.unanswered.Front().Value.(*place)
-	}
-	if largest := l.ranking[0]; largest.size() > newcomer.from.size() {
+	case largest.size() > newcomer.from.size():
 		return largest.clients.Back().Value.(*place)
 	}
 	return newcomer
@@ -121,11 +126,16 @@ func (l *lobby) source(address netip.Addr) *source {
 	return s
 }
 
+func (l *lobby) endWait(p *place) {
+	l.unanswered.Remove(p.inUnanswered)
+	p.from.unanswered.Remove(p.inOwnUnanswered)
+}
+
 func (l *lobby) remove(p *place) {
+	l.endWait(p)
 	s := p.from
 	p.from = nil
 	l.clients--
-	l.unanswered.Remove(p.inUnanswered)
 	if s.clients.Remove(p.inSource); s.clients.Len() > 0 {
 		heap.Fix(&l.ranking, s.rank)
 		return

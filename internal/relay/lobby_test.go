@@ -180,3 +180,14 @@ func TestLobbyAtRandom(t *testing.T) {
 		t.Errorf("%d things are left, and %d went after an answer", left, pushed)
 	}
 }
+
+// TestFloodMakesWayForItself: the client of another machine may wait for its answer however many come meanwhile.
+func TestFloodMakesWayForItself(t *testing.T) {
+	r, _ := startSmall(t)
+	patient := r.come(t, 2)
+	for range 3 * room {
+		r.come(t, 3)
+	}
+	r.settle(t, 4)
+	say(t, patient, "\n")
+}

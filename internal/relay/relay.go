@@ -49,7 +49,7 @@ func AddProcessor() { runtime.GOMAXPROCS(runtime.GOMAXPROCS(0) + 1) }
 // Serve relays the clients of listeners, which it owns and which must be plain TCP. It blocks until ctx is done, then
 // returns nil, or until one of them fails for good; either way it has closed them and all connections. A Shortage is waited out.
 // However much clients have to say, it leaves one of GOMAXPROCS to the rest of the process, if there are several.
-// It leaves a fifth of RLIMIT_NOFILE too. Where clients would need that, or be over 20,000, one is reset: the oldest without an answer if those are over a quarter,
+// It leaves a fifth of RLIMIT_NOFILE too. Where clients would need that, or be over 20,000, one is reset: an old one without an answer if those are over a quarter,
 // else the newest of the address that has the most. That may be a new one, which is closed already when Arrive hears of it.
 func Serve(ctx context.Context, listeners []net.Listener, cfg Config) error {
 	for _, ln := range listeners {
