@@ -72,7 +72,8 @@ func Await(ctx context.Context, spec *cluster.Spec, begin func(context.Context, 
 	}
 }
 
-// ask returns the nodes whose lull has begun, within that time after the first, and when that one's did.
+// ask returns the nodes whose lull has begun, within that time after the first server's, and when the first of all did. An idle worker
+// answers long before busy servers do, and must not have them given up.
 func ask(ctx context.Context, nodes []cluster.Node, begin func(context.Context, cluster.Node) error, within time.Duration) (begun []cluster.Node, first time.Time) {
 	ctx, enough := context.WithTimeout(ctx, patience)
 	defer enough()
@@ -87,6 +88,8 @@ func ask(ctx context.Context, nodes []cluster.Node, begin func(context.Context, 
 			defer mu.Unlock()
 			if begun = append(begun, n); len(begun) == 1 {
 				first = time.Now()
+			}
+			if n.Role == cluster.RoleServer {
 				time.AfterFunc(within, enough)
 			}
 		})

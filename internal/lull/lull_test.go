@@ -89,6 +89,32 @@ func TestAwait(t *testing.T) {
 	}
 }
 
+// TestQuickWorkerCutsNoServerShort: servers are the busy ones, and theirs are the lulls that count.
+func TestQuickWorkerCutsNoServerShort(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		spec, err := cluster.NewApart("demo", 0, 3, 1)
+		if err != nil {
+			t.Fatal(err)
+		}
+		var gates [4]Gate
+		Await(t.Context(), spec, func(ctx context.Context, n cluster.Node) error {
+			takes := 300 * time.Millisecond
+			if n.Role == cluster.RoleWorker {
+				takes = time.Millisecond
+			}
+			select {
+			case <-ctx.Done():
+			case <-time.After(takes):
+				gates[slices.Index([]string{"cp1", "cp2", "cp3", "w1"}, n.Name)].Begin()
+			}
+			return ctx.Err()
+		})
+		if got := shut(gates[:3]); got != 3 {
+			t.Errorf("%d of three servers are in a lull", got)
+		}
+	})
+}
+
 func shut(gates []Gate) (n int) {
 	for i := range gates {
 		if gates[i].Shut() > 0 {
