@@ -245,7 +245,8 @@ func (r Router) wrong(p Plan) []string {
 	check(len(r.Peers) < maxRouters, "%d machines share the virtual IP: %d at most", len(r.Peers)+1, maxRouters)
 	check(r.Interval >= centisecond && r.Interval <= maxInterval && r.Interval%centisecond == 0,
 		"the interval is %v: it is %v to %v, in steps of %v", r.Interval, centisecond, maxInterval, centisecond)
-	check(p.Listen.Addr() != r.Address, "the balancer cannot listen at the virtual IP %s alone, which one machine has at a time: listen at all addresses", r.Address)
+	check(p.Listen.Addr().IsUnspecified() && (p.Listen.Addr().Is6() || !r.Address.Is6()),
+		"at %s the balancer would not get the clients of the virtual IP, which comes and goes: listen at all addresses, %s", p.Listen, Everywhere(r.Address, p.Listen.Port()))
 	check(r.Yield == "" || path.IsAbs(r.Yield) && printable(r.Yield), "the file %q must be an absolute path without spaces", r.Yield)
 	check(r.Self != r.Address, "the virtual IP %s is this machine's own address", r.Address)
 	for i, peer := range r.Peers {

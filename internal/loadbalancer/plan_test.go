@@ -176,6 +176,8 @@ func TestWrongPlans(t *testing.T) {
 		"its own address":     {func(p *Plan) { p.Router.Address = p.Router.Self }, "is this machine's own address", nil},
 		"a peer's address":    {func(p *Plan) { p.Router.Address = p.Router.Peers[0] }, "is the address of a peer", nil},
 		"at the VIP alone":    {func(p *Plan) { p.Listen = netip.MustParseAddrPort("198.18.0.253:6443") }, "listen at all addresses", nil},
+		"beside the VIP":      {func(p *Plan) { p.Listen = netip.AddrPortFrom(p.Router.Self, 6443) }, "listen at all addresses", nil},
+		"not in its family":   {func(p *Plan) { p.Router = six().Router }, "listen at all addresses, [::]:6443", nil},
 		"an odd interval":     {func(p *Plan) { p.Router.Interval = 15 * time.Millisecond }, "the interval is 15ms", nil},
 		"a long interval":     {func(p *Plan) { p.Router.Interval = time.Minute }, "the interval is 1m0s", nil},
 		"too many": {func(p *Plan) {
