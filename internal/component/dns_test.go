@@ -38,14 +38,14 @@ func TestCoreDNSFollowsNameservers(t *testing.T) {
 	after := before
 	after.Nameservers = []string{"192.0.2.1", "192.0.2.2"}
 	text := string(OwnCorefile(after).Data)
-	if !strings.Contains(text, "\n    forward . 192.0.2.1 192.0.2.2\n") {
+	if !strings.Contains(text, "\n    forward . 192.0.2.1 192.0.2.2 {\n") {
 		t.Errorf("it asks others:\n%s", text)
 	}
 	if !slices.EqualFunc(For(before), For(after), func(a, b Component) bool { return a.Digest() == b.Digest() }) {
 		t.Error("a component is restarted")
 	}
 	after.Spec.Spec.DNS.Upstream = []string{"192.0.2.3"}
-	if text := string(OwnCorefile(after).Data); !strings.Contains(text, "\n    forward . 192.0.2.3\n") {
+	if text := string(OwnCorefile(after).Data); !strings.Contains(text, "\n    forward . 192.0.2.3 {\n") {
 		t.Errorf("cluster.yaml does not count:\n%s", text)
 	}
 }

@@ -135,6 +135,32 @@ func (n podNetwork) dial(ctx context.Context, kind, address string) (net.Conn, e
 	return host.DialIn(ctx, pod, kind, address)
 }
 
+// resolver asks the cluster's DNS as the pod would.
+func (n podNetwork) resolver() *net.Resolver {
+	return &net.Resolver{PreferGo: true, Dial: func(ctx context.Context, kind, _ string) (net.Conn, error) {
+		return n.dial(ctx, kind, "169.254.20.10:53")
+	}}
+}
+
+// get asks for a page as the pod would, on a new connection, and needs no API for that. host may be a name.
+func (n podNetwork) get(ctx context.Context, host, port string) error {
+	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
+	defer cancel()
+	found, err := n.resolver().LookupIP(ctx, "ip4", host)
+	if err != nil {
+		return err
+	}
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+net.JoinHostPort(found[0].String(), port), nil)
+	if err != nil {
+		return err
+	}
+	resp, err := (&http.Transport{DialContext: n.dial, DisableKeepAlives: true}).RoundTrip(req)
+	if err != nil {
+		return err
+	}
+	return resp.Body.Close()
+}
+
 // clientIn is an administrator in a pod, with a connection of its own.
 func (l *lab) clientIn(t *testing.T, network podNetwork) *typed.CoreV1Client {
 	t.Helper()
