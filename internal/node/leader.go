@@ -10,6 +10,7 @@ import (
 	"net/netip"
 	"strconv"
 	"sync"
+	"syscall"
 	"time"
 
 	"kuorum/internal/apiservice"
@@ -75,7 +76,7 @@ func (a *Agent) fence(ctx context.Context) {
 			Self: a.machine.Node.Name, Election: e, API: throughBalancer(a.server.api.Client),
 			Process: func() (int, time.Time) { return a.supervisor.Runs(program) },
 			Kill: func(pid int, heir string) {
-				if a.supervisor.Kill(program, pid) {
+				if a.supervisor.Signal(program, pid, syscall.SIGKILL) {
 					a.options.Log.Warn("a component that has lost its lease is killed", "component", program, "pid", pid, "leader", heir)
 				}
 			},

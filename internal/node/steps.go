@@ -213,7 +213,7 @@ func (a *Agent) newTables() *podnet.Tables {
 		DNSService: spec.DNSServiceIP().String(), DNS: spec.Spec.DNS.Address,
 		APIService: spec.ServiceIP().String(), Balancer: a.podsBalancer().Address, Log: a.options.Log,
 		Restore: func() error { return servePods(a.machine) },
-		Restart: func(ctx context.Context, name string) error { return a.supervisor.Restart(ctx, name, nil) },
+		Writers: a.supervisor,
 	}
 }
 

@@ -2,12 +2,14 @@ package podnet
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"maps"
 	"net/netip"
 	"slices"
 	"strings"
+	"syscall"
 	"time"
 
 	"kuorum/internal/host"
@@ -82,9 +84,15 @@ type Tables struct {
 	Balancer        netip.AddrPort // the zero value leaves APIService to kube-proxy
 	// Restore sets what the kernel must do for them, where somebody has changed that.
 	Restore func() error
-	// Restart starts a component anew, which writes all of its rules.
-	Restart func(ctx context.Context, component string) error
+	Writers Components
 	Log     *slog.Logger
+}
+
+// Components are the processes of a node by their names, as supervise.Supervisor has them.
+type Components interface {
+	Restart(ctx context.Context, name string, between func(context.Context) error) error
+	Runs(name string) (pid int, since time.Time)
+	Signal(name string, pid int, sig syscall.Signal) bool
 }
 
 // Run looks at once and every few seconds until ctx ends.
@@ -177,11 +185,11 @@ func (t *Tables) Bypass(ctx context.Context) (end func()) {
 	return func() { t.load(ctx) }
 }
 
-// secondTry is after how many looks a component is restarted once more, and then let be: what it wrote may have been removed
+// secondTry is after how many looks a component is told once more, and then let be: what it wrote may have been removed
 // again before it was seen. By then it has had the time to write the rules of many Services.
 const secondTry = 6
 
-// look restarts who has lost the rules of a chain. missed has the chains that have ever had some, and at how many looks in a
+// look has them written again by who has lost the rules of a chain. missed has the chains that have ever had some, and at how many looks in a
 // row they have had none since.
 func (t Tables) look(ctx context.Context, rules func(chain) (int, error), missed map[chain]int) {
 	for component, chains := range writers() {
@@ -200,12 +208,24 @@ func (t Tables) look(ctx context.Context, rules func(chain) (int, error), missed
 			}
 		}
 		if lost {
-			t.Log.Warn("somebody has removed the rules of a component, which starts anew", "component", component)
-			if err := t.Restart(ctx, component); err != nil {
-				t.Log.Warn("cannot restart it, will try again", "component", component, "reason", err)
+			t.Log.Warn("somebody has removed the rules of a component, which is to write them again", "component", component)
+			if err := t.rewrite(ctx, component); err != nil {
+				t.Log.Warn("cannot have it write them, will try again", "component", component, "reason", err)
 				continue
 			}
 		}
 		maps.Copy(missed, now)
 	}
+}
+
+// rewrite has a component write all of its rules. kube-proxy does so when it starts. flannel is not restarted: it would wait for
+// the API, which may be away, and its tunnel would end where it does WireGuard's part itself.
+func (t Tables) rewrite(ctx context.Context, component string) error {
+	if component != "flannel" {
+		return t.Writers.Restart(ctx, component, nil)
+	}
+	if pid, _ := t.Writers.Runs(component); !t.Writers.Signal(component, pid, syscall.SIGHUP) {
+		return errors.New("it does not run")
+	}
+	return nil
 }

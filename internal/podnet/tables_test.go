@@ -6,23 +6,36 @@ import (
 	"log/slog"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
+	"time"
 
 	"kuorum/internal/nftable"
 )
 
 // TestTables: who has lost its rules is started anew, twice at most, and until that has worked.
+// fakeWriters notes what is done to components.
+type fakeWriters struct {
+	did     []string
+	refuses bool
+}
+
+func (w *fakeWriters) Restart(_ context.Context, name string, _ func(context.Context) error) error {
+	w.did = append(w.did, "restart "+name)
+	return nil
+}
+
+func (w *fakeWriters) Runs(string) (int, time.Time) { return 1, time.Time{} }
+
+func (w *fakeWriters) Signal(name string, _ int, sig syscall.Signal) bool {
+	w.did = append(w.did, sig.String()+" "+name)
+	return !w.refuses
+}
+
 func TestTables(t *testing.T) {
 	const all = "table ip flannel-ipv4\ntable ip kube-proxy"
-	var restarted []string
-	refuses := false
-	tables := Tables{Log: slog.New(slog.DiscardHandler), Restart: func(_ context.Context, name string) error {
-		restarted = append(restarted, name)
-		if refuses {
-			return errors.New("it is being restarted")
-		}
-		return nil
-	}}
+	var told fakeWriters
+	tables := Tables{Log: slog.New(slog.DiscardHandler), Writers: &told}
 	missed := map[chain]int{}
 	for _, step := range []struct {
 		name, list string
@@ -32,22 +45,22 @@ func TestTables(t *testing.T) {
 		{"not started yet", "table inet other", false, nil},
 		{"all is there", all, false, nil},
 		{"the kernel does not tell", "", false, nil},
-		{"one has gone", "table ip kube-proxy", true, []string{"flannel"}},
-		{"it was not restarted", "table ip kube-proxy", false, []string{"flannel"}},
-		{"it starts", "table ip kube-proxy", false, nil},
+		{"one has gone", "table ip kube-proxy", true, []string{"hangup flannel"}},
+		{"it has not heard", "table ip kube-proxy", false, []string{"hangup flannel"}},
+		{"it writes", "table ip kube-proxy", false, nil},
 		{"it is back", all, false, nil},
 		{"with IPv6", all + "\ntable ip6 kube-proxy", false, nil},
-		{"that has gone", all, false, []string{"kube-proxy"}},
+		{"that has gone", all, false, []string{"restart kube-proxy"}},
 		{"it is not back after 5 s", all, false, nil},
 		{"nor after 10", all, false, nil},
 		{"nor after 15", all, false, nil},
 		{"nor after 20", all, false, nil},
 		{"nor after 25", all, false, nil},
-		{"it may have been removed again before it was seen", all, false, []string{"kube-proxy"}},
+		{"it may have been removed again before it was seen", all, false, []string{"restart kube-proxy"}},
 		{"it never comes back", all, false, nil},
-		{"all have gone", "table inet other", false, []string{"flannel", "kube-proxy"}},
+		{"all have gone", "table inet other", false, []string{"hangup flannel", "restart kube-proxy"}},
 	} {
-		restarted, refuses = nil, step.refuses
+		told = fakeWriters{refuses: step.refuses}
 		tables.look(t.Context(), func(c chain) (int, error) {
 			switch {
 			case step.list == "":
@@ -57,8 +70,8 @@ func TestTables(t *testing.T) {
 			}
 			return 0, nil
 		}, missed)
-		if slices.Sort(restarted); !slices.Equal(restarted, step.want) {
-			t.Errorf("%s: %v were restarted, want %v", step.name, restarted, step.want)
+		if slices.Sort(told.did); !slices.Equal(told.did, step.want) {
+			t.Errorf("%s: %q was done, want %q", step.name, told.did, step.want)
 		}
 	}
 }

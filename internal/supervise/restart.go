@@ -50,13 +50,13 @@ func (s *Supervisor) Runs(name string) (pid int, since time.Time) {
 	return u.state.PID, u.state.Since
 }
 
-// Kill sends SIGKILL to the process of that name, if it is the one of that number, and tells whether it has.
-// It does not wait; what follows is as after any death.
-func (s *Supervisor) Kill(name string, pid int) bool {
+// Signal sends sig to the process of that name, if it is the one of that number, and tells whether it has.
+// It does not wait; if that ends by it, what follows is as after any death.
+func (s *Supervisor) Signal(name string, pid int, sig syscall.Signal) bool {
 	u := s.unit(name)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return u != nil && u.child != nil && u.child.pid == pid && !u.child.ended() && u.child.Signal(syscall.SIGKILL) == nil
+	return u != nil && u.child != nil && u.child.pid == pid && !u.child.ended() && u.child.Signal(sig) == nil
 }
 
 // hold keeps the unit from starting once its child has ended, until letGo.

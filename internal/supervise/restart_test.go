@@ -70,11 +70,11 @@ func TestKill(t *testing.T) {
 	inBubble(t, f, []Process{{Name: "a"}}, func(t *testing.T, s *Supervisor) {
 		pass(time.Minute)
 		first, _ := s.Runs("a")
-		if s.Kill("b", first) || !s.Kill("a", first) {
+		if s.Signal("b", first, syscall.SIGKILL) || !s.Signal("a", first, syscall.SIGKILL) {
 			t.Error("it does not go by the name")
 		}
 		pass(time.Minute)
-		if s.Kill("a", first) {
+		if s.Signal("a", first, syscall.SIGKILL) {
 			t.Error("it has killed the successor")
 		}
 		if next, since := s.Runs("a"); next == first || since.Sub(f.began) != time.Minute {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net"
 	"net/http"
+	"os"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -50,6 +51,7 @@ type daemon struct {
 	network *subnet.Config
 	client  kubernetes.Interface
 	ready   atomic.Bool
+	rewrite chan os.Signal // somebody has seen that the rules are gone
 }
 
 // run brings the network up and keeps it until ctx ends. The process must end with it: what upstream has begun
@@ -122,15 +124,21 @@ func (d *daemon) keep(ctx context.Context, l *lease.Lease, over <-chan struct{})
 			if err != nil {
 				return err
 			}
+		case <-d.rewrite:
+			d.rewriteRules(ctx, l)
 		case <-tick.C:
 			ways.forget()
-			if err := d.writeRules(ctx, l); err != nil {
-				klog.Errorf("cannot write the nftables rules again: %v", err)
-			}
+			d.rewriteRules(ctx, l)
 			if err := d.checkLease(ctx, l); err != nil {
 				return err
 			}
 		}
+	}
+}
+
+func (d *daemon) rewriteRules(ctx context.Context, l *lease.Lease) {
+	if err := d.writeRules(ctx, l); err != nil {
+		klog.Errorf("cannot write the nftables rules again: %v", err)
 	}
 }
 

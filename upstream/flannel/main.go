@@ -3,7 +3,8 @@
 // ours, because upstream's links every cloud's SDK, gives up when the API
 // server is not there yet, and knows etcd as a store. This one takes the pod
 // network from a file and the leases from Node objects, masquerades through
-// nftables, and waits for as long as it takes.
+// nftables, and waits for as long as it takes. At SIGHUP it writes its rules again,
+// for which it needs no API server.
 package main
 
 import (
@@ -94,7 +95,8 @@ func run(ctx context.Context, o options) error {
 		return fmt.Errorf("cannot set NODE_NAME: %w", err)
 	}
 	backend.Register(wireguardType, newWireguard)
-	d := &daemon{options: o, network: network, client: client}
+	d := &daemon{options: o, network: network, client: client, rewrite: make(chan os.Signal, 1)}
+	signal.Notify(d.rewrite, syscall.SIGHUP)
 	if o.health != "" {
 		if err := d.serveHealth(ctx); err != nil {
 			return err
