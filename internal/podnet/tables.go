@@ -173,6 +173,9 @@ func (t Tables) load(ctx context.Context) (ok bool) {
 	return err == nil
 }
 
+// bypassPatience is short: a node that stops needs its time for etcd.
+const bypassPatience = 5 * time.Second
+
 // Bypass leaves new connections with the API to kube-proxy, since the balancer is about to stop or has no address, until end is called
 // while ctx lasts, or Run begins anew. Both wait for nft, and log what fails. t may be nil: then there are no rules.
 func (t *Tables) Bypass(ctx context.Context) (end func()) {
@@ -181,7 +184,9 @@ func (t *Tables) Bypass(ctx context.Context) (end func()) {
 	}
 	without := *t
 	without.Balancer = netip.AddrPort{}
-	without.load(ctx)
+	limited, cancel := context.WithTimeout(ctx, bypassPatience)
+	defer cancel()
+	without.load(limited)
 	return func() { t.load(ctx) }
 }
 
