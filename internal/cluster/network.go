@@ -58,6 +58,9 @@ type IPv6 struct {
 	Services string `json:"services,omitempty"`
 }
 
+// ConnectsPods see Spec.ConnectsPods.
+func (n Network) ConnectsPods() bool { return n.Backend != backendNone }
+
 // DualStack tells whether pods and Services have addresses of both families.
 func (n Network) DualStack() bool { return n.IPv6 != IPv6{} }
 
@@ -133,7 +136,7 @@ func (v *validator) network() {
 	if pods := ranges[1].prefix; pods.IsValid() {
 		v.podPrefix(pods)
 	}
-	v.oneOf("spec.network.backend", n.Backend, BackendVXLAN, backendHostGW, BackendWireGuard, backendNone)
+	v.oneOf("spec.network.backend", n.Backend, BackendVXLAN, BackendHostGW, BackendWireGuard, backendNone)
 	v.between("spec.network.mtu", n.MTU, 1280, 9000)
 	v.loadBalancers()
 	if n.DualStack() {

@@ -256,7 +256,7 @@ func (s *Spec) HasMember(n Node) bool {
 
 // ConnectsPods tells whether kuorum does: else somebody installs a CNI plugin, which also keeps
 // NetworkPolicies, and no node is Ready before.
-func (s *Spec) ConnectsPods() bool { return s.Spec.Network.Backend != backendNone }
+func (s *Spec) ConnectsPods() bool { return s.Spec.Network.ConnectsPods() }
 
 // KubernetesNodes lists those that register with Kubernetes, in file order.
 func (s *Spec) KubernetesNodes() []Node {

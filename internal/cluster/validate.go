@@ -18,7 +18,7 @@ import (
 // Backends of the pod network.
 const (
 	BackendVXLAN     = "vxlan" // the default
-	backendHostGW    = "host-gw"
+	BackendHostGW    = "host-gw"
 	BackendWireGuard = "wireguard" // packets between nodes are encrypted
 	backendNone      = "none"
 )

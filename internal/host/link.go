@@ -209,23 +209,53 @@ func RemoveLinks(beginning string) error {
 	return errors.Join(errs...)
 }
 
+// Route is one of the main table that leads somewhere.
+type Route struct {
+	To      netip.Prefix
+	Link    string // empty: several, or it has just gone
+	Gateway bool   // it leads by way of another machine
+}
+
+// Routes lists those of this network namespace, of both families.
+func Routes() ([]Route, error) {
+	routes, err := netlink.RouteList(nil, netlink.FAMILY_ALL)
+	if err != nil {
+		return nil, fmt.Errorf("cannot list routes: %w", err)
+	}
+	var all []Route
+	for _, r := range routes {
+		if r.Type != unix.RTN_UNICAST {
+			continue
+		}
+		route := Route{To: destination(r), Gateway: r.Gw != nil}
+		if link, err := netlink.LinkByIndex(r.LinkIndex); err == nil {
+			route.Link = link.Attrs().Name
+		}
+		all = append(all, route)
+	}
+	return all, nil
+}
+
+// destination is the zero Prefix for a route that names none.
+func destination(r netlink.Route) netip.Prefix {
+	to, _ := netip.ParsePrefix(r.Dst.String())
+	return to
+}
+
+// Within tells that part is network, or a part of it.
+func Within(part, network netip.Prefix) bool {
+	return part.Bits() >= network.Bits() && network.Contains(part.Addr())
+}
+
 // RemoveRoutes removes the routes of this network namespace into a network, or a part of it.
 func RemoveRoutes(into netip.Prefix) error {
-	family := netlink.FAMILY_V4
-	if into.Addr().Is6() {
-		family = netlink.FAMILY_V6
-	}
-	routes, err := netlink.RouteList(nil, family)
+	routes, err := netlink.RouteList(nil, netlink.FAMILY_ALL)
 	if err != nil {
 		return fmt.Errorf("cannot list routes: %w", err)
 	}
 	var errs []error
 	for _, r := range routes {
-		if r.Dst == nil {
-			continue
-		}
-		to, ok := netip.AddrFromSlice(r.Dst.IP)
-		if bits, _ := r.Dst.Mask.Size(); !ok || bits < into.Bits() || !into.Contains(to.Unmap()) {
+		if !Within(destination(r), into) {
 			continue
 		}
 		if err := netlink.RouteDel(&r); !errors.Is(err, unix.ESRCH) { // it may have gone with its link

@@ -5,7 +5,6 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
-	"net/netip"
 	"os"
 	"path/filepath"
 	"time"
@@ -14,7 +13,6 @@ import (
 	"kuorum/internal/cluster"
 	"kuorum/internal/component"
 	"kuorum/internal/doctor"
-	"kuorum/internal/host"
 	"kuorum/internal/pki"
 	"kuorum/internal/step"
 )
@@ -122,30 +120,12 @@ func (j *Joiner) checkWays(ctx context.Context) error {
 	if err := j.ask(ctx, b.nonce); err != nil {
 		return err
 	}
-	if err := j.checkIPv6(); err != nil {
-		return err
+	if j.Node.Role.RunsPods() {
+		if err := doctor.FitsNetwork(j.plan.Network, j.Node.Address); err != nil {
+			return err
+		}
 	}
 	return reachAll(ctx, j.Node.Role, j.plan, restartPatience)
-}
-
-// checkIPv6 refuses a machine whose pods nobody would reach by IPv6 in a cluster that has it.
-func (j *Joiner) checkIPv6() error {
-	if j.plan.IPv6 == "" || !j.Node.Role.RunsPods() {
-		return nil
-	}
-	network, err := netip.ParsePrefix(j.plan.IPv6)
-	if err != nil {
-		return fmt.Errorf("cannot read the nodes' network of IPv6: %w", err)
-	}
-	own, err := host.AddressIn(network)
-	if err != nil || own.IsValid() {
-		return err
-	}
-	return &cluster.Problem{
-		What: fmt.Sprintf("this machine has no address in %s", network),
-		Why:  "pods of cluster " + j.plan.Cluster + " have IPv6, which its nodes carry between their own addresses in spec.network.ipv6.nodes",
-		Do:   "give this machine one, then join again", Exit: cluster.ExitRefused,
-	}
 }
 
 // ask puts the question to one server after the other. What one refuses, the

@@ -60,8 +60,8 @@ type Plan struct {
 	// Endpoints are those of an etcd that somebody else runs; none: the cluster runs
 	// its own.
 	Endpoints []string `json:"endpoints,omitempty"`
-	// IPv6 is the network in which each node of Kubernetes has an address too, if there is one.
-	IPv6 string `json:"ipv6,omitempty"`
+	// Network is the cluster's, which a machine that is to run pods must fit.
+	Network cluster.Network `json:"network"`
 	// Replaces tells that a node of this name is a member already, does not
 	// answer, and will be replaced.
 	Replaces bool `json:"replaces"`

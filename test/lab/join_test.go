@@ -68,9 +68,25 @@ func TestTokensAreChecked(t *testing.T) {
 			t.Errorf("%s: exit code %d, want %d and %q:\n%s%s", c.name, r.code, c.code, c.says, r.out, r.talk)
 		}
 	}
+	l.refusesMisfits(t, "x1", good)
 	l.unchanged(t, 5*time.Second, before)
 	if l.isNode("x1") {
 		t.Error("x1 has become a node")
+	}
+}
+
+// refusesMisfits: a good token does not help a machine whose network does not fit the cluster's.
+func (l *lab) refusesMisfits(t *testing.T, machine string, good joinToken) {
+	t.Helper()
+	for _, c := range []struct{ do, undo, says string }{
+		{"route add 10.244.200.0/24 dev eth0", "route delete 10.244.200.0/24", "10.244.200.0/24, which is in spec.network.pods"},
+		{"link set eth0 mtu 1499", "link set eth0 mtu 1500", "MTU of 1499, and spec.network.mtu is 1500"},
+	} {
+		l.on(t, machine, strings.Fields("ip "+c.do)...)
+		if r := l.tryJoin(t, machine, good); r.code != 5 || !strings.Contains(r.talk, c.says) {
+			t.Fatalf("after ip %s: exit code %d, want 5 and %q:\n%s", c.do, r.code, c.says, r.talk)
+		}
+		l.on(t, machine, strings.Fields("ip "+c.undo)...)
 	}
 }
 

@@ -1,0 +1,102 @@
+package doctor
+
+import (
+	"fmt"
+	"net"
+	"net/netip"
+	"strings"
+
+	"kuorum/internal/cluster"
+	"kuorum/internal/host"
+)
+
+// wiring is what a machine has of a network before it becomes a node.
+type wiring struct {
+	link   string // of the node's address
+	mtu    int    // of that link, in bytes
+	ipv6   bool   // it has an address in the nodes' network of IPv6
+	routes []host.Route
+}
+
+// FitsNetwork is nil if this machine, at that address of its own, can run pods in a cluster's network. What does not fit is a
+// *cluster.Problem with ExitRefused that names the field of cluster.yaml. Nothing is changed.
+func FitsNetwork(n cluster.Network, address string) error {
+	w, err := lookAtWiring(n, address)
+	if err != nil {
+		return fmt.Errorf("cannot compare this machine's network with the cluster's: %w", err)
+	}
+	return w.fits(n)
+}
+
+func lookAtWiring(n cluster.Network, address string) (w wiring, err error) {
+	own, err := netip.ParseAddr(address)
+	if err != nil {
+		return w, err
+	}
+	if w.link, err = host.LinkOf(own); err != nil {
+		return w, err
+	}
+	link, err := net.InterfaceByName(w.link)
+	if err != nil {
+		return w, err
+	}
+	w.mtu = link.MTU
+	if nodes, none := netip.ParsePrefix(n.IPv6.Nodes); none == nil {
+		second, err := host.AddressIn(nodes)
+		if err != nil {
+			return w, err
+		}
+		w.ipv6 = second.IsValid()
+	}
+	w.routes, err = host.Routes()
+	return w, err
+}
+
+func (w wiring) fits(n cluster.Network) error {
+	if n.DualStack() && !w.ipv6 {
+		return &cluster.Problem{
+			What: "this machine has no address in " + n.IPv6.Nodes,
+			Why:  "pods of this cluster have IPv6, which its nodes carry between their own addresses in spec.network.ipv6.nodes",
+			Do:   "give this machine one, then join again", Exit: cluster.ExitRefused,
+		}
+	}
+	ranges := map[string]string{"services": n.Services, "ipv6.services": n.IPv6.Services}
+	if !n.ConnectsPods() { // packets of pods, and their routes, are somebody else's
+		return w.leavesFree(n, ranges)
+	}
+	if w.mtu < n.MTU {
+		return &cluster.Problem{
+			What: fmt.Sprintf("the link %s has an MTU of %d, and spec.network.mtu is %d", w.link, w.mtu, n.MTU),
+			Why:  "large packets from the pods of other nodes would be lost on it",
+			Do:   fmt.Sprintf("ip link set %s mtu %d    (if its network carries that; else the cluster needs a lower one)", w.link, n.MTU), Exit: cluster.ExitRefused,
+		}
+	}
+	ranges["pods"], ranges["ipv6.pods"] = n.Pods, n.IPv6.Pods
+	return w.leavesFree(n, ranges)
+}
+
+// leavesFree refuses routes into ranges, which are by their fields. Wider ones, such as the default route, give way to the cluster's own.
+func (w wiring) leavesFree(n cluster.Network, ranges map[string]string) error {
+	for _, r := range w.routes {
+		for field, text := range ranges {
+			taken, none := netip.ParsePrefix(text)
+			if none != nil || !host.Within(r.To, taken) || strings.HasSuffix(field, "pods") && w.leftByNode(n, r) {
+				continue
+			}
+			return &cluster.Problem{
+				What: fmt.Sprintf("this machine has a route to %s, which is in spec.network.%s, %s", r.To, field, taken),
+				Why:  "either those addresses or the cluster's would not be reached from here",
+				Do:   fmt.Sprintf("ip route delete %s    (if nobody needs it; else the cluster needs another range)", r.To), Exit: cluster.ExitRefused,
+			}
+		}
+	}
+	return nil
+}
+
+// leftByNode tells a route to pods as a node has them: a machine that has lost its files may join again without a restart.
+func (w wiring) leftByNode(n cluster.Network, r host.Route) bool {
+	if strings.HasPrefix(r.Link, "flannel") || strings.HasPrefix(r.Link, "veth") {
+		return true
+	}
+	return n.Backend == cluster.BackendHostGW && r.Link == w.link && r.Gateway && (r.To.Addr().Is6() || r.To.Bits() == n.PodPrefix)
+}

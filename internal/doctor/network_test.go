@@ -1,0 +1,48 @@
+package doctor
+
+import (
+	"errors"
+	"net/netip"
+	"strings"
+	"testing"
+
+	"kuorum/internal/cluster"
+	"kuorum/internal/host"
+)
+
+func TestWiringFits(t *testing.T) {
+	by := func(to, link string) []host.Route {
+		return []host.Route{{To: netip.MustParsePrefix(to), Link: link, Gateway: true}}
+	}
+	for name, tc := range map[string]struct {
+		backend string
+		wiring  wiring
+		says    string // empty: it fits
+	}{
+		"a larger MTU":            {"vxlan", wiring{mtu: 9000, ipv6: true}, ""},
+		"a smaller one":           {"vxlan", wiring{mtu: 1450, ipv6: true}, "eth0 has an MTU of 1450, and spec.network.mtu is 1500"},
+		"no IPv6":                 {"vxlan", wiring{mtu: 1500}, "no address in fd00::/64"},
+		"the default route":       {"vxlan", wiring{mtu: 1500, ipv6: true, routes: by("0.0.0.0/0", "eth0")}, ""},
+		"a wider route":           {"vxlan", wiring{mtu: 1500, ipv6: true, routes: by("10.0.0.0/8", "tun0")}, ""},
+		"a VPN among the pods":    {"vxlan", wiring{mtu: 1500, ipv6: true, routes: by("10.244.8.0/24", "tun0")}, "10.244.8.0/24, which is in spec.network.pods"},
+		"a router among the pods": {"vxlan", wiring{mtu: 1500, ipv6: true, routes: by("10.244.8.0/24", "eth0")}, "spec.network.pods"},
+		"all of the Services":     {"vxlan", wiring{mtu: 1500, ipv6: true, routes: by("10.96.0.0/16", "eth0")}, "spec.network.services"},
+		"among those of IPv6":     {"vxlan", wiring{mtu: 1500, ipv6: true, routes: by("fd00:1:0:3::/64", "eth1")}, "spec.network.ipv6.pods"},
+		"left by the overlay":     {"vxlan", wiring{mtu: 1500, ipv6: true, routes: by("10.244.1.0/24", "flannel.1")}, ""},
+		"left by a pod":           {"vxlan", wiring{mtu: 1500, ipv6: true, routes: by("10.244.1.2/32", "veth1234")}, ""},
+		"left by host-gw":         {"host-gw", wiring{mtu: 1500, ipv6: true, routes: by("10.244.1.0/24", "eth0")}, ""},
+		"not left by host-gw":     {"host-gw", wiring{mtu: 1500, ipv6: true, routes: by("10.244.0.0/20", "eth0")}, "spec.network.pods"},
+		"somebody else's pods":    {"none", wiring{mtu: 1400, ipv6: true, routes: by("10.244.1.0/24", "cali1")}, ""},
+		"Services are never his":  {"none", wiring{mtu: 1500, ipv6: true, routes: by("10.96.1.0/24", "tun0")}, "spec.network.services"},
+	} {
+		tc.wiring.link = "eth0"
+		err := tc.wiring.fits(cluster.Network{
+			Backend: tc.backend, MTU: 1500, Pods: "10.244.0.0/16", PodPrefix: 24, Services: "10.96.0.0/16",
+			IPv6: cluster.IPv6{Nodes: "fd00::/64", Pods: "fd00:1::/56", Services: "fd00:2::/112"},
+		})
+		problem, refused := errors.AsType[*cluster.Problem](err)
+		if (err == nil) != (tc.says == "") || err != nil && (!refused || problem.ExitCode() != cluster.ExitRefused || !strings.Contains(problem.What, tc.says)) {
+			t.Errorf("%s: got %v, want %q", name, err, tc.says)
+		}
+	}
+}
