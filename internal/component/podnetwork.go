@@ -37,6 +37,7 @@ func flannel(m Machine) Component {
 			"--node-name=" + m.Node.Name,
 			"--net-conf=" + component("flannel.json"),
 			"--public-ip=" + m.Node.Address,
+			"--mtu=" + strconv.Itoa(n.MTU),
 			"--subnet-file=" + SubnetFile,
 			fmt.Sprintf("--healthz-address=127.0.0.1:%d", portFlannel),
 		}, args...),

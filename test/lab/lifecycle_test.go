@@ -188,7 +188,7 @@ spec:
   nodes:
   - {name: alpha, role: server, address: 198.19.7.20}
   - {name: beta, role: worker, labels: {disktype: ssd}}
-  network: {nodes: 198.19.7.0/24, pods: 10.9.0.0/20, podPrefix: 25, services: 10.99.0.0/16, backend: host-gw}
+  network: {nodes: 198.19.7.0/24, pods: 10.9.0.0/20, podPrefix: 25, services: 10.99.0.0/16, backend: host-gw, mtu: 1400}
   dns: {domain: example.internal}
   kubernetes: {maxPods: 40, podSecurity: restricted}
 `
@@ -210,6 +210,7 @@ func TestUpFromFile(t *testing.T) {
 	if r := try(t, "-c", "custom", "kubectl", "run", "x", "--image=hello:1"); r.code == 0 || !strings.Contains(r.talk, "restricted:latest") {
 		t.Errorf("podSecurity is not restricted: %s", r.talk)
 	}
+	l.hostGateways(t)
 	for _, c := range l.answering(t, "beta").Agent.Components {
 		if c.Name == "etcd" || strings.HasPrefix(c.Name, "kube-api") {
 			t.Errorf("a worker runs %s", c.Name)
@@ -227,6 +228,27 @@ func TestUpFromFile(t *testing.T) {
 	if r.code == 0 || !strings.Contains(r.talk, `lab "custom" exists and is not what you ask for`) {
 		t.Errorf("another shape for a lab that exists: code %d: %s", r.code, r.talk)
 	}
+}
+
+// hostGateways: pods of the custom cluster reach each other by plain routes, which come back. They get no larger packets
+// than cluster.yaml says from a link that takes more.
+func (l *lab) hostGateways(t *testing.T) {
+	t.Helper()
+	deployHello(t, l)
+	near := l.podNetwork(t, "alpha")
+	far := l.kubectl(t, "get", "pods", "-l", "app=hello", "--field-selector=spec.nodeName=beta", "-o", "jsonpath={.items[0].status.podIP}")
+	reach := func() error { return near.get(t.Context(), far, "8080") }
+	eventually(t, left, reach)
+	l.on(t, "alpha", "ip", "route", "flush", "via", "198.19.7.101")
+	patiently(t, 20*time.Second, reach)
+	l.on(t, "alpha", "sh", "-ec", "rm /run/flannel/subnet.env; ip link set eth0 mtu 1500")
+	l.run(t, "fault", "kill", "alpha/flannel")
+	patiently(t, 20*time.Second, func() error {
+		if r := l.tryOn(t, "alpha", "cat", "/run/flannel/subnet.env"); !strings.Contains(r.out, "FLANNEL_MTU=1400\n") {
+			return fmt.Errorf("flannel says %s%s", r.out, r.talk)
+		}
+		return nil
+	})
 }
 
 // TestTwoLabsSideBySide: the same addresses in both, and neither sees the other.

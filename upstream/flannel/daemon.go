@@ -240,6 +240,7 @@ func (d *daemon) register(ctx context.Context, nodes subnet.Manager) (backend.Ne
 	if err != nil {
 		return nil, err
 	}
+	link.Iface.MTU = min(link.Iface.MTU, d.mtu) // every backend reckons from it
 	b, err := backend.NewManager(ctx, nodes, link).GetBackend(d.network.BackendType)
 	if err != nil {
 		return nil, err

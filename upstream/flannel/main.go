@@ -34,6 +34,7 @@ type options struct {
 	iface      string
 	publicIP   string
 	publicIPv6 string
+	mtu        int
 	subnetFile string
 	masquerade bool
 	health     string
@@ -48,6 +49,7 @@ func main() {
 	flag.StringVar(&o.iface, "iface", "", "interface, or an address on it, that reaches the other machines (default: that of the public address, or of the default route)")
 	flag.StringVar(&o.publicIP, "public-ip", "", "address under which the other machines reach this one (default: the interface's)")
 	flag.StringVar(&o.publicIPv6, "public-ipv6", "", "the same for IPv6, on the same interface")
+	flag.IntVar(&o.mtu, "mtu", 65535, "bytes that reach the other machines in one packet, if fewer than the interface takes")
 	flag.StringVar(&o.subnetFile, "subnet-file", "/run/flannel/subnet.env", "where the lease is written for the CNI plugin")
 	flag.BoolVar(&o.masquerade, "ip-masq", true, "masquerade what leaves the pod network")
 	flag.StringVar(&o.health, "healthz-address", "", "ADDRESS:PORT of /healthz, which answers 200 once pods can be reached (empty: none)")
