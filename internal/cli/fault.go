@@ -193,11 +193,13 @@ func faultText(f fault.Fault) string {
 func (a *app) faultHeal() *cobra.Command {
 	all := false
 	cmd := &cobra.Command{
-		Use:   "heal [ID...]",
+		Use:   "heal [ID|NODE[/COMPONENT]...]",
 		Short: "Mend what is broken: some of it, or all",
-		Long: `Heals the faults of these IDs, or all that are active. Machines without power are not among them: kuorum lab start
-switches them on.`,
+		Long: `Heals the faults of these IDs, machines or components, or all that are active. A cut is healed whole, for all
+of its machines; leader and vip mean the faults that were ordered with that word. Machines without power are not
+among them: kuorum lab start switches them on.`,
 		Example: `  kuorum fault heal f3
+  kuorum fault heal cp1
   kuorum fault heal --all`,
 		ValidArgsFunction: a.completeFaults,
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -208,7 +210,7 @@ switches them on.`,
 			if err != nil {
 				return err
 			}
-			healed, err := l.HealFaults(cmd.Context(), args...)
+			healed, err := healFaults(cmd.Context(), l, args)
 			if err != nil {
 				return err
 			}
@@ -221,32 +223,57 @@ switches them on.`,
 			return nil
 		},
 	}
-	cmd.Flags().BoolVar(&all, "all", false, "all that are active, which is also meant when no ID is given")
+	cmd.Flags().BoolVar(&all, "all", false, "all that are active, which is also meant when none is named")
 	return cmd
+}
+
+// healFaults heals those that names mean, see fault.Select.
+func healFaults(ctx context.Context, l *lab.Lab, names []string) ([]fault.Fault, error) {
+	list, err := namedFaults(ctx, l, names, false)
+	if err != nil || len(list) == 0 { // no ID would mean all
+		return nil, err
+	}
+	var ids []string
+	for _, f := range list {
+		ids = append(ids, f.ID)
+	}
+	return l.HealFaults(ctx, ids...)
+}
+
+// namedFaults are the active ones that names mean, and if over is set those that have ended too.
+func namedFaults(ctx context.Context, l *lab.Lab, names []string, over bool) ([]fault.Fault, error) {
+	list, err := l.Faults(ctx)
+	if err != nil {
+		return nil, err
+	}
+	list, err = fault.Select(list, machineNames(l), names)
+	return slices.DeleteFunc(list, func(f fault.Fault) bool { return !over && !f.Active() }), err
 }
 
 func (a *app) faultList() *cobra.Command {
 	output, all := "", false
 	cmd := &cobra.Command{
-		Use:   "list",
+		Use:   "list [ID|NODE[/COMPONENT]...]",
 		Short: "What is broken on purpose now, or ever was",
 		Example: `  kuorum fault list
+  kuorum fault list --all cp2/etcd
   kuorum fault list --all -o json | jq '.items[] | {id, kind, start, end}'`,
-		Args: cobra.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error {
+		ValidArgsFunction: a.completeFaults,
+		RunE: func(cmd *cobra.Command, args []string) error {
 			l, err := a.labOnly()
 			if err != nil {
 				return err
 			}
-			list, err := l.Faults(cmd.Context())
+			list, err := namedFaults(cmd.Context(), l, args, all)
 			if err != nil {
 				return err
 			}
-			if !all {
-				list = slices.DeleteFunc(list, func(f fault.Fault) bool { return !f.Active() })
-			}
 			if output != "table" {
 				return a.printData(map[string]any{"apiVersion": cluster.APIVersion, "kind": "FaultList", "items": list}, output)
+			}
+			if len(list) == 0 && len(args) > 0 {
+				a.talk("nothing of that is broken on purpose\n")
+				return nil
 			}
 			return a.printFaults(list, time.Now())
 		},

@@ -97,6 +97,29 @@ func (f Fault) Text() string {
 	return text
 }
 
+// Select returns those of faults that any of names means, in their order; without names all. A name is an ID, or NODE[/COMPONENT]: all
+// that is about that machine, as a side of a cut too, or about that component. One of Words means the faults that were ordered
+// with it, whoever leads by now. A name that is none of these, of machines, is an error of usage.
+func Select(faults []Fault, machines, names []string) ([]Fault, error) {
+	known := append(Words(), machines...)
+	for _, name := range names {
+		node, _, _ := strings.Cut(name, "/")
+		if !slices.Contains(known, node) && !slices.ContainsFunc(faults, func(f Fault) bool { return f.isCalled(name) }) {
+			problem := cluster.NoSuch("fault or machine", node, known)
+			problem.Do = "kuorum fault list --all"
+			return nil, problem
+		}
+	}
+	return slices.DeleteFunc(slices.Clone(faults), func(f Fault) bool { return len(names) > 0 && !slices.ContainsFunc(names, f.isCalled) }), nil
+}
+
+func (f Fault) isCalled(name string) bool {
+	node, component, named := strings.Cut(name, "/")
+	typed, _ := Parse(f.Kind, f.Target) // it was carried out
+	about := slices.Concat(typed.Left, typed.Right, f.Resolved.Left, f.Resolved.Right)
+	return name == f.ID || slices.Contains(about, node) && (!named || component != "" && component == f.Resolved.Component)
+}
+
 // sameVictim tells that two pauses hold the same: it goes on only when both
 // are over.
 func (f Fault) sameVictim(other Fault) bool {

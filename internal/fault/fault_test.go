@@ -3,6 +3,7 @@ package fault
 import (
 	"errors"
 	"fmt"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -236,5 +237,31 @@ func TestText(t *testing.T) {
 	f := Fault{Order: Order{Kind: Cut, OneWay: true, Ports: []int{2380, 6444}}, Resolved: Target{Left: []string{"cp1"}, Right: []string{"cp2"}}}
 	if got := f.Text(); got != "cp1|cp2, one way, port 2380 6444" {
 		t.Errorf("got %q", got)
+	}
+}
+
+func TestSelect(t *testing.T) {
+	t.Parallel()
+	k, _ := newKeeper(t, filepath.Join(t.TempDir(), "faults"))
+	for _, o := range []Order{{Kind: Cut, Target: "cp1|cp3"}, {Kind: Pause, Target: "leader/etcd"}, {Kind: Pause, Target: "cp3"}, {Kind: Pause, Target: "cp3/kubelet"}} {
+		mustMake(t, k, o)
+	}
+	machines := []string{"cp1", "cp2", "cp3", "w1"}
+	for names, want := range map[string]string{
+		"": "f1 f2 f3 f4", "f3": "f3", "cp3": "f1 f3 f4", "cp3/kubelet f1": "f1 f4", "cp2": "f2", "leader": "f2", "leader/etcd": "f2",
+		"w1": "", "vip": "", "cp3/etcd": "", "cp3/": "",
+	} {
+		list, err := Select(k.List(), machines, strings.Fields(names))
+		var ids []string
+		for _, f := range list {
+			ids = append(ids, f.ID)
+		}
+		if got := strings.Join(ids, " "); err != nil || got != want {
+			t.Errorf("%q means %q, want %q: %v", names, got, want, err)
+		}
+	}
+	for _, name := range []string{"f9", "cp9/etcd", "f1/etcd", ""} {
+		_, err := Select(k.List(), machines, []string{"f1", name})
+		says(t, err, "there is no fault or machine")
 	}
 }

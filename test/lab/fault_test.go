@@ -115,6 +115,12 @@ func TestFaults(t *testing.T) {
 
 	l.fault(t, "cut", "cp1|cp2", "--port", "7000")
 	l.fault(t, "pause", "cp2/kube-scheduler")
+	l.fault(t, "pause", "cp3/kube-scheduler")
+	l.run(t, "fault", "heal", "cp3")
+	l.run(t, "fault", "heal", "cp3") // which means none now, not all
+	if all, named := l.faults(t), l.faults(t, "cp2/kube-scheduler"); len(all) != 2 || len(named) != 1 {
+		t.Errorf("with cp3 healed there are %+v, and of the scheduler of cp2 %+v", all, named)
+	}
 	l.run(t, "fault", "heal", "--all")
 	if left := l.faults(t); len(left) != 0 {
 		t.Errorf("still active: %+v", left)
