@@ -3,6 +3,7 @@
 package lab_test
 
 import (
+	"context"
 	"fmt"
 	"strings"
 	"testing"
@@ -89,5 +90,33 @@ func TestOtherNameservers(t *testing.T) {
 		if _, err := names.LookupIP(t.Context(), "ip4", fmt.Sprintf("%d.office.test.", n+1)); err != nil {
 			t.Errorf("the first server knows it: %v", err)
 		}
+	}
+}
+
+// TestNamesOutliveAnotherNode: no lookup of a pod fails while the server that leads etcd loses its power and is missed.
+func TestNamesOutliveAnotherNode(t *testing.T) {
+	l := threeServers(t)
+	deployHello(t, l)
+	lost := l.awaitEtcd(t, "healthy").Leader
+	names := l.podNetwork(t, others(lost)[0]).resolver()
+	look := func() error {
+		ctx, cancel := context.WithTimeout(t.Context(), 4*time.Second) // before a resolver would ask again
+		defer cancel()
+		_, err := names.LookupIP(ctx, "ip4", "hello.default.svc.cluster.local.")
+		return err
+	}
+	eventually(t, left, look)
+	t.Cleanup(func() {
+		l.run(t, "lab", "start", lost)
+		l.awaitReady(t)
+	})
+	l.run(t, "fault", "kill", lost)
+	beat := time.NewTicker(10 * time.Millisecond)
+	defer beat.Stop()
+	for range 500 { // longer than an election
+		if err := look(); err != nil {
+			t.Fatal(err)
+		}
+		<-beat.C
 	}
 }

@@ -170,13 +170,20 @@ func (h *history) awaitOther(t *testing.T, than string) string {
 	return now
 }
 
-// check ends the watch and fails if a lease went from one holder to another that was
-// neither given up nor had run out: then two would have led at once. It tells the
-// longest time for which the lease was nobody's. All machines have the host's clock.
+// check is oneAtATime for a lease that was given up: it is soon another's.
 func (h *history) check(t *testing.T, what string) {
 	t.Helper()
+	if longest := h.oneAtATime(t, what); longest > followed {
+		t.Errorf("%s: the lease was nobody's for %v", what, longest)
+	}
+}
+
+// oneAtATime ends the watch and fails if a lease went from one holder to another that was
+// neither given up nor had run out: then two would have led at once. It tells the
+// longest time for which the lease was nobody's. All machines have the host's clock.
+func (h *history) oneAtATime(t *testing.T, what string) (longest time.Duration) {
+	t.Helper()
 	h.stop()
-	var longest time.Duration
 	for i, next := range h.versions[1:] {
 		before := h.versions[i]
 		holder, heir := identity(before), identity(next)
@@ -193,9 +200,7 @@ func (h *history) check(t *testing.T, what string) {
 		longest = max(longest, next.Spec.AcquireTime.Sub(since))
 	}
 	t.Logf("%s: the lease was nobody's for %v at most", what, longest.Round(time.Millisecond))
-	if longest > followed {
-		t.Errorf("%s: the lease was nobody's for %v", what, longest)
-	}
+	return longest
 }
 
 // TestDeadLeaderIsFollowedAtOnce kills the scheduler and the controller-manager that
@@ -261,6 +266,46 @@ func TestFormerLeaderIsKilled(t *testing.T) {
 		})
 	}
 	l.awaitReady(t)
+}
+
+// TestLeasesOfALostServerRunOut: where nobody can know that a leader is dead nobody takes its lease before its time, and
+// when its machine is back it leads no more.
+func TestLeasesOfALostServerRunOut(t *testing.T) {
+	const runsOut = 35 * time.Second // upstream's 23 at most, an election of etcd, and a request that was lost in it
+	l := threeServers(t)
+	t.Cleanup(func() { l.run(t, "fault", "heal", "--all") })
+	for _, kind := range []string{"cut", "pause"} {
+		t.Run(kind, func(t *testing.T) {
+			lost := l.leads(t)["scheduler"].Leader
+			l.onceWell(t, "leader", "move", "controller-manager", lost)
+			all, before := map[string]*history{}, l.pids(t, lost)
+			for _, program := range programs {
+				all[program] = l.follow(t, program)
+			}
+			l.fault(t, kind, lost)
+			for program, h := range all {
+				eventually(t, runsOut, func() error {
+					if now := node(identity(h.last())); now == "" || now == lost {
+						return errors.New("nobody else holds the lease of " + program)
+					}
+					return nil
+				})
+			}
+			l.run(t, "fault", "heal", lost)
+			for _, program := range programs {
+				patiently(t, 20*time.Second, func() error {
+					if l.pids(t, lost)[program] == before[program] {
+						return fmt.Errorf("%s of %s is still there", program, lost)
+					}
+					return nil
+				})
+			}
+			l.awaitReady(t)
+			for program, h := range all {
+				h.oneAtATime(t, program)
+			}
+		})
+	}
 }
 
 // TestLeaderMove moves each lead to a server that does not lead, from the host and
@@ -367,11 +412,11 @@ func TestStoppedServerHandsOver(t *testing.T) {
 	}
 }
 
-// lulls is how many the balancers of these servers have had, together.
-func (l *lab) lulls(t *testing.T, servers ...string) (n int) {
+// lulls is how many the balancers of these nodes have had, together.
+func (l *lab) lulls(t *testing.T, nodes ...string) (n int) {
 	t.Helper()
-	for _, server := range servers {
-		n += strings.Count(l.run(t, "logs", server, "endpoint"), "a lull begins")
+	for _, name := range nodes {
+		n += strings.Count(l.run(t, "logs", name, "endpoint"), "a lull begins")
 	}
 	return n
 }

@@ -51,11 +51,19 @@ const storm = 6
 // TestPartings: whichever way the network breaks, who asks from outside can write
 // again soon, a side without a quorum acknowledges nothing, the virtual IP is at one
 // server of each side at most, and when the network is whole again so is the cluster,
-// with all that it has acknowledged.
+// with all that it has acknowledged. No container is touched.
 func TestPartings(t *testing.T) {
 	l := threeServers(t)
+	deployHello(t, l)
+	containers := func() []string {
+		return slices.Concat(l.containers(t, "cp1"), l.containers(t, "cp2"), l.containers(t, "cp3"))
+	}
+	before := containers()
 	for _, p := range partings() {
 		t.Run(strings.ReplaceAll(p.name, " ", "_"), func(t *testing.T) { l.part(t, p) })
+	}
+	if after := containers(); !slices.Equal(before, after) {
+		t.Errorf("containers were\n%s\nand are\n%s", before, after)
 	}
 }
 

@@ -125,6 +125,11 @@ func TestRotateAuthorities(t *testing.T) {
 	if log := l.run(t, "logs", "w1", "endpoint"); !strings.Contains(log, "its clients were sent elsewhere") {
 		t.Errorf("the worker has not heard that API servers are replaced:\n%s", log)
 	}
+	lulls := l.lulls(t, "w1")
+	l.onceWell(t, "leader", "move", "etcd")
+	if l.lulls(t, "w1") == lulls {
+		t.Error("etcd has handed over in no lull of the worker")
+	}
 	l.podTokensEnd(t, podToken)
 	l.run(t, "lab", "add")
 	l.run(t, "lab", "add", "--role", "worker", "w9")

@@ -119,12 +119,12 @@ func TestStoppedServerIsOffTheListFirst(t *testing.T) {
 	})
 	earlier := l.run(t, "logs", victim, "agent", "--tail", "1") // it has stopped in other tests
 	// It tries again, since kube-proxy may have ended before it had the new list.
-	const atEnd = `trap 'for try in $(seq 10); do ` + askService + ` && break; done; echo $?' TERM; sleep 600 & echo here; wait`
+	const atEnd = `trap 'for try in $(seq 10); do ` + askService + ` --connect-timeout 1 && break; done; echo $?' TERM; sleep 600 & echo here; wait`
 	last := testnet.Talk(t, tests.command("-c", l.name, "lab", "console", victim, "--", "sh", "-c", atEnd))
 	<-last.Lines
 	l.run(t, "lab", "stop", victim)
 	if word := <-last.Lines; word != "0" {
-		t.Errorf("who asks the API as it is told to end gets the exit code %q", word)
+		t.Errorf("who asks the API as it is told to end gets the exit code %q; none: the machine has ended first", word)
 	}
 	l.awaitLed(t, left, "cp1", "cp3")
 	log := l.run(t, "logs", victim, "agent", "--tail", "200")
