@@ -167,7 +167,7 @@ func (t Tables) load(ctx context.Context) (ok bool) {
 		script.WriteString(c.script())
 	}
 	err := nft(ctx, script.String())
-	if err != nil && ctx.Err() == nil {
+	if err != nil && !errors.Is(ctx.Err(), context.Canceled) {
 		t.Log.Warn("cannot load the rules for the DNS, the API and the loopback", "reason", err)
 	}
 	return err == nil
