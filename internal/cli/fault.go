@@ -214,7 +214,10 @@ among them: kuorum lab start switches them on.`,
 			if err != nil {
 				return err
 			}
-			if len(healed) == 0 {
+			switch {
+			case len(healed) == 0 && len(args) > 0:
+				a.talk("nothing of %s was left to heal; what is broken now: kuorum fault list\n", strings.Join(args, ", "))
+			case len(healed) == 0:
 				a.talk("nothing was left to heal\n")
 			}
 			for _, f := range healed {
