@@ -191,34 +191,34 @@ func TestPodNetworkHeals(t *testing.T) {
 func TestPodsNeedNoControlPlane(t *testing.T) {
 	l := threeServers(t)
 	deployHello(t, l)
-	pod, flannel := l.podNetwork(t, "cp1"), l.pids(t, "cp2")["flannel"]
+	pod, flannel := l.podNetwork(t, "cp1"), l.pids(t, "cp3")["flannel"]
 	reach := func() error { return pod.get(t.Context(), "hello.default.svc.cluster.local.", "80") }
 	eventually(t, left, reach)
 	t.Cleanup(func() {
 		l.run(t, "fault", "heal", "--all")
 		l.awaitReady(t)
 	})
-	for _, still := range []string{"cp1/agent", "cp3/agent", "cp1/kube-apiserver", "cp2/kube-apiserver", "cp3/kube-apiserver", "cp1/etcd", "cp2/etcd", "cp3/etcd"} {
+	for _, still := range []string{"cp1/agent", "cp2/agent", "cp1/kube-apiserver", "cp2/kube-apiserver", "cp3/kube-apiserver", "cp1/etcd", "cp2/etcd", "cp3/etcd"} {
 		l.run(t, "fault", "pause", still)
 	}
-	l.on(t, "cp2", "nft", "delete", "table", "ip", "flannel-ipv4")
+	l.on(t, "cp3", "nft", "delete", "table", "ip", "flannel-ipv4") // not on cp2, whose agent may not have seen it since TestPodNetworkHeals
 	patiently(t, 15*time.Second, func() error {
 		if err := reach(); err != nil {
 			t.Errorf("a pod does not reach its Service: %v", err)
 		}
-		if r := l.tryOn(t, "cp2", "nft", "list", "chain", "ip", "flannel-ipv4", "postrtg"); !strings.Contains(r.out, "masquerade") {
+		if r := l.tryOn(t, "cp3", "nft", "list", "chain", "ip", "flannel-ipv4", "postrtg"); !strings.Contains(r.out, "masquerade") {
 			return fmt.Errorf("flannel's rules are %s%s", r.out, r.talk)
 		}
 		return nil
 	})
-	l.run(t, "fault", "pause", "cp2/agent")
+	l.run(t, "fault", "pause", "cp3/agent")
 	for range 30 { // each of three pods has its turn
 		if err := reach(); err != nil {
 			t.Fatalf("a pod does not reach its Service: %v", err)
 		}
 	}
 	l.run(t, "fault", "heal", "--all")
-	if now := l.pids(t, "cp2")["flannel"]; now != flannel {
+	if now := l.pids(t, "cp3")["flannel"]; now != flannel {
 		t.Error("flannel was started anew, which ends its tunnel where the kernel has no WireGuard")
 	}
 }
