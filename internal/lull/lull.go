@@ -25,7 +25,7 @@ const (
 	// stragglers is by how much the lulls of balancers may begin apart. The
 	// rest of one, after this and ebb, is for the handover.
 	stragglers = 20 * time.Millisecond
-	// latecomers is how long others are waited for at first, when one has answered: a busy agent may have to shake hands.
+	// latecomers is how long others are waited for at first, when a server has answered: a busy agent may have to shake hands.
 	latecomers = 200 * time.Millisecond
 	// patience bounds each asking.
 	patience = 500 * time.Millisecond
@@ -51,7 +51,7 @@ func (g *Gate) Shut() time.Duration {
 }
 
 // Await has a lull begin at the balancers of the servers, and of the workers unless they are over 32, and returns when etcd's lead should be handed over: 40 to
-// 60 ms after the first has begun. If one is late for that, all that have answered are asked once more: the busiest, whose lull counts
+// 60 ms after the first server's has begun. If one is late for that, all that have answered are asked once more: the busiest, whose lull counts
 // most, is the likeliest to be. Where none answers it returns at once or after half a second, and the handover
 // is as etcd's own. begin must end with its context; it is called for all nodes at a time, and not waited for beyond that.
 func Await(ctx context.Context, spec *cluster.Spec, begin func(context.Context, cluster.Node) error) {
