@@ -27,7 +27,7 @@ func addr(s string) netip.Addr { return netip.MustParseAddr(s) }
 // cluster is an API with objects in Kubernetes' own types.
 type cluster struct {
 	mu      sync.Mutex
-	objects map[string]map[id]metav1.Object
+	objects map[string]map[kubeapi.Key]metav1.Object
 	heeds   map[string]func(kubeapi.Event) // of who follows
 	silent  map[string]bool                // tells nothing
 	events  []corev1.Event
@@ -49,7 +49,7 @@ func (c *cluster) Create(_ context.Context, path, body string, _ any) error {
 }
 
 func newCluster(objects ...metav1.Object) *cluster {
-	c := &cluster{objects: map[string]map[id]metav1.Object{}, heeds: map[string]func(kubeapi.Event){}, silent: map[string]bool{}}
+	c := &cluster{objects: map[string]map[kubeapi.Key]metav1.Object{}, heeds: map[string]func(kubeapi.Event){}, silent: map[string]bool{}}
 	c.put(objects...)
 	return c
 }
@@ -81,9 +81,9 @@ func (c *cluster) put(objects ...metav1.Object) {
 	for _, o := range objects {
 		path := pathOf(o)
 		if c.objects[path] == nil {
-			c.objects[path] = map[id]metav1.Object{}
+			c.objects[path] = map[kubeapi.Key]metav1.Object{}
 		}
-		c.objects[path][id{o.GetNamespace(), o.GetName()}] = o
+		c.objects[path][kubeapi.Key{Namespace: o.GetNamespace(), Name: o.GetName()}] = o
 		if heed := c.heeds[path]; heed != nil {
 			heed(event(kubeapi.Put, o))
 		}
@@ -93,7 +93,7 @@ func (c *cluster) put(objects ...metav1.Object) {
 func (c *cluster) remove(o metav1.Object) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	delete(c.objects[pathOf(o)], id{o.GetNamespace(), o.GetName()})
+	delete(c.objects[pathOf(o)], kubeapi.Key{Namespace: o.GetNamespace(), Name: o.GetName()})
 	if heed := c.heeds[pathOf(o)]; heed != nil {
 		heed(event(kubeapi.Gone, o))
 	}

@@ -16,6 +16,7 @@ import (
 
 	"kuorum/internal/component"
 	"kuorum/internal/host"
+	"kuorum/internal/kubeapi"
 	"kuorum/internal/netpolicy"
 )
 
@@ -40,7 +41,7 @@ type Sandbox struct {
 	IPv6                 netip.Addr `json:",omitzero"` // its other one, if it has two
 }
 
-func (s Sandbox) id() id { return id{s.Namespace, s.Name} }
+func (s Sandbox) id() kubeapi.Key { return kubeapi.Key{Namespace: s.Namespace, Name: s.Name} }
 
 func (s Sandbox) addresses() []netip.Addr {
 	if s.IPv6.IsValid() {

@@ -5,7 +5,6 @@ import (
 	"context"
 	"encoding/json"
 	"net/netip"
-	"reflect"
 	"sync"
 
 	"kuorum/internal/kubeapi"
@@ -21,76 +20,17 @@ const (
 // nodePath is the collection that has one node only.
 func nodePath(name string) string { return "/api/v1/nodes?fieldSelector=metadata.name%3D" + name }
 
-// id names an object; a namespace has only a name.
-type id struct{ namespace, name string }
-
-// objects is what is kept of a collection of the API.
-type objects[T any] struct {
-	known  map[id]*T
-	stale  map[id]bool // not seen yet in the list that is being read
-	synced bool        // known has been complete once
-	failed error       // why it is not followed
-}
-
-// heed takes an event in, and tells whether that changes anything. Of an object for which read
-// returns nothing nothing is kept.
-func (o *objects[T]) heed(e kubeapi.Event, read func(object []byte) (*T, error)) (changed bool) {
-	which := id{e.Namespace, e.Name}
-	switch e.Kind {
-	case kubeapi.Begun:
-		o.stale = map[id]bool{}
-		for one := range o.known {
-			o.stale[one] = true
-		}
-	case kubeapi.Put:
-		delete(o.stale, which)
-		now, err := read(e.Object)
-		if err != nil {
-			o.failed = err
-			return false
-		}
-		return o.set(which, now)
-	case kubeapi.Gone:
-		return o.set(which, nil)
-	case kubeapi.Synced:
-		changed = !o.synced || len(o.stale) > 0
-		for one := range o.stale {
-			delete(o.known, one)
-		}
-		o.stale, o.synced, o.failed = nil, true, nil
-	case kubeapi.Failed:
-		o.failed = e.Err
-	}
-	return changed
-}
-
-// set keeps an object as it is now, nil: not at all. Most changes of pods are none of what is kept.
-func (o *objects[T]) set(which id, now *T) (changed bool) {
-	if reflect.DeepEqual(o.known[which], now) {
-		return false
-	}
-	if now == nil {
-		delete(o.known, which)
-		return true
-	}
-	if o.known == nil {
-		o.known = map[id]*T{}
-	}
-	o.known[which] = now
-	return true
-}
-
 // follow keeps into as the collection at path is, until ctx ends.
-func follow[T any](ctx context.Context, k *Keeper, path string, into *objects[T], read func([]byte) (*T, error)) {
+func follow[T any](ctx context.Context, k *Keeper, path string, into *kubeapi.Store[T], read func([]byte) (*T, error)) {
 	k.API.Follow(ctx, path, func(e kubeapi.Event) {
 		k.mu.Lock()
 		defer k.mu.Unlock()
-		before := into.failed
-		if into.heed(e, read) {
+		before := into.Failed
+		if into.Heed(e, read) {
 			k.poke()
 		}
-		if before == nil && into.failed != nil {
-			k.Log.Info("the NetworkPolicies here stay as they are for now, will try again", "reason", into.failed)
+		if before == nil && into.Failed != nil {
+			k.Log.Info("the NetworkPolicies here stay as they are for now, will try again", "reason", into.Failed)
 		}
 	})
 }
@@ -106,7 +46,7 @@ type peers struct {
 // align begins or ends to follow.
 func (p *peers) align(ctx context.Context) {
 	p.mu.Lock()
-	wanted := len(p.policies.known) > 0
+	wanted := len(p.policies.Known) > 0
 	p.mu.Unlock()
 	if !wanted {
 		p.forget()
@@ -129,7 +69,7 @@ func (p *peers) forget() {
 	p.cancel = nil
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.pods, p.namespaces = objects[pod]{}, objects[map[string]string]{}
+	p.pods, p.namespaces = kubeapi.Store[pod]{}, kubeapi.Store[map[string]string]{}
 }
 
 func readPolicy(object []byte) (*netpolicy.Policy, error) {

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"kuorum/internal/component"
+	"kuorum/internal/kubeapi"
 )
 
 const (
@@ -66,7 +67,7 @@ func (g Gate) Plugin(ctx context.Context, env func(string) string, stdin io.Read
 
 func (g Gate) command(ctx context.Context, env func(string) string, stdin io.Reader) (answer []byte, err error) {
 	which, uid, noPod := podOf(env("CNI_ARGS"))
-	box := Sandbox{Namespace: which.namespace, Name: which.name, UID: uid, Container: env("CNI_CONTAINERID")}
+	box := Sandbox{Namespace: which.Namespace, Name: which.Name, UID: uid, Container: env("CNI_CONTAINERID")}
 	switch command := env("CNI_COMMAND"); command {
 	case "VERSION":
 		return fmt.Appendf(nil, `{"cniVersion":%q,"supportedVersions":[%[1]q]}`, cniVersion), nil
@@ -93,7 +94,7 @@ func (g Gate) command(ctx context.Context, env func(string) string, stdin io.Rea
 }
 
 // podOf reads what the runtime says of a pod, such as K8S_POD_NAME=one;K8S_POD_NAMESPACE=default.
-func podOf(args string) (which id, uid string, err error) {
+func podOf(args string) (which kubeapi.Key, uid string, err error) {
 	values := map[string]string{}
 	for arg := range strings.SplitSeq(args, ";") {
 		key, value, _ := strings.Cut(arg, "=")
@@ -104,7 +105,7 @@ func podOf(args string) (which id, uid string, err error) {
 			return which, "", faultf(badEnvironment, "CNI_ARGS has no %s: %q", key, args)
 		}
 	}
-	return id{values["K8S_POD_NAMESPACE"], values["K8S_POD_NAME"]}, values["K8S_POD_UID"], nil
+	return kubeapi.Key{Namespace: values["K8S_POD_NAMESPACE"], Name: values["K8S_POD_NAME"]}, values["K8S_POD_UID"], nil
 }
 
 // readResult returns what the plugins before this one have made, as it is, and writes the pod's addresses in it to box.

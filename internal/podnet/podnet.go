@@ -58,16 +58,16 @@ type Keeper struct {
 	wake   chan struct{}             // one waits there when something has changed
 
 	mu         sync.Mutex
-	ranges     objects[[]netip.Prefix] // of this node
-	policies   objects[netpolicy.Policy]
-	pods       objects[pod]               // followed while there are policies only, as are namespaces
-	namespaces objects[map[string]string] // their labels
-	balancer   netpolicy.Balancer         // as it was at the last look
-	loaded     map[Sandbox]netpolicy.Pod  // the pods of this machine that the rules in the kernel know
-	arriving   map[Sandbox]bool           // at the gate, with addresses whose former connections the kernel may still know
-	refused    map[id]refusal             // policies that the kernel does not take
-	telling    sync.WaitGroup             // Events about them
-	failed     error                      // why the kernel has other rules than it should
+	ranges     kubeapi.Store[[]netip.Prefix] // of this node
+	policies   kubeapi.Store[netpolicy.Policy]
+	pods       kubeapi.Store[pod]               // followed while there are policies only, as are namespaces
+	namespaces kubeapi.Store[map[string]string] // their labels
+	balancer   netpolicy.Balancer               // as it was at the last look
+	loaded     map[Sandbox]netpolicy.Pod        // the pods of this machine that the rules in the kernel know
+	arriving   map[Sandbox]bool                 // at the gate, with addresses whose former connections the kernel may still know
+	refused    map[kubeapi.Key]refusal          // policies that the kernel does not take
+	telling    sync.WaitGroup                   // Events about them
+	failed     error                            // why the kernel has other rules than it should
 	deaf       deafness
 	news       chan struct{} // closed and replaced when it has been aligned, or that has failed
 }
@@ -89,7 +89,7 @@ func New(c Config) *Keeper {
 		rules = families{rulesOf(netpolicy.IPv4), rulesOf(netpolicy.IPv6)}
 	}
 	return &Keeper{
-		Config: c, balancer: c.Balancer(), kernel: rules, forget: host.ForgetConnections, arriving: map[Sandbox]bool{}, refused: map[id]refusal{},
+		Config: c, balancer: c.Balancer(), kernel: rules, forget: host.ForgetConnections, arriving: map[Sandbox]bool{}, refused: map[kubeapi.Key]refusal{},
 		wake: make(chan struct{}, 1), news: make(chan struct{}),
 	}
 }
@@ -140,12 +140,12 @@ func (k *Keeper) hear() {
 	defer k.mu.Unlock()
 	var why error
 	switch {
-	case k.policies.failed != nil:
-		why = unheard("NetworkPolicies", k.policies.failed)
-	case k.pods.failed != nil:
-		why = unheard("pods", k.pods.failed)
-	case k.namespaces.failed != nil:
-		why = unheard("namespaces", k.namespaces.failed)
+	case k.policies.Failed != nil:
+		why = unheard("NetworkPolicies", k.policies.Failed)
+	case k.pods.Failed != nil:
+		why = unheard("pods", k.pods.Failed)
+	case k.namespaces.Failed != nil:
+		why = unheard("namespaces", k.namespaces.Failed)
 	default:
 		k.deaf = deafness{}
 		return
@@ -160,7 +160,7 @@ func (k *Keeper) hear() {
 		switch {
 		case k.missing(box) != nil:
 			k.deaf.held = fmt.Errorf("new pods wait: %w", why)
-		case k.policies.failed != nil:
+		case k.policies.Failed != nil:
 			k.deaf.held = fmt.Errorf("pods have started with NetworkPolicies that may be out of date: %w", why)
 		}
 	}

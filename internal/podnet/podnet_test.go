@@ -84,8 +84,8 @@ func TestKeeperFollowsPodsForPoliciesOnly(t *testing.T) {
 		c.remove(policy("two"))
 		soon()
 		m.has(t, "")
-		if n := c.followed(); n != 2 || k.pods.known != nil || k.namespaces.known != nil {
-			t.Errorf("after the last policy it follows %d collections, and knows %v", n, k.pods.known)
+		if n := c.followed(); n != 2 || k.pods.Known != nil || k.namespaces.Known != nil {
+			t.Errorf("after the last policy it follows %d collections, and knows %v", n, k.pods.Known)
 		}
 	})
 }
@@ -107,7 +107,7 @@ func TestKernelKeepsItsRulesUntilAllIsKnown(t *testing.T) {
 
 		// What has gone during a break is seen by its absence.
 		c.mu.Lock()
-		delete(c.objects[podsPath], id{"default", "a"})
+		delete(c.objects[podsPath], kubeapi.Key{Namespace: "default", Name: "a"})
 		c.mu.Unlock()
 		c.put(newPod("b", "2", "here", "10.244.1.3"))
 		c.list(podsPath)

@@ -50,7 +50,7 @@ func (k *Keeper) load(ctx context.Context, w netpolicy.World) error {
 		return err
 	}
 	for i, p := range w.Policies {
-		if _, is := refused[id{p.Metadata.Namespace, p.Metadata.Name}]; is {
+		if _, is := refused[kubeapi.Key{Namespace: p.Metadata.Namespace, Name: p.Metadata.Name}]; is {
 			w.Policies[i] = without.Policies[i]
 		}
 	}
@@ -62,16 +62,16 @@ func (k *Keeper) load(ctx context.Context, w netpolicy.World) error {
 }
 
 // blame finds the policies of w that the kernel does not take, by halves: one among a thousand takes twenty tries.
-func (k *Keeper) blame(ctx context.Context, w netpolicy.World) map[id]refusal {
+func (k *Keeper) blame(ctx context.Context, w netpolicy.World) map[kubeapi.Key]refusal {
 	why := k.kernel.try(w)
 	if why == nil || ctx.Err() != nil {
 		return nil
 	}
 	if len(w.Policies) == 1 {
 		p := w.Policies[0]
-		return map[id]refusal{{p.Metadata.Namespace, p.Metadata.Name}: {&p, why}}
+		return map[kubeapi.Key]refusal{{Namespace: p.Metadata.Namespace, Name: p.Metadata.Name}: {&p, why}}
 	}
-	all := map[id]refusal{}
+	all := map[kubeapi.Key]refusal{}
 	for half := range slices.Chunk(w.Policies, (len(w.Policies)+1)/2) {
 		w.Policies = half
 		maps.Copy(all, k.blame(ctx, w))
@@ -81,17 +81,17 @@ func (k *Keeper) blame(ctx context.Context, w netpolicy.World) map[id]refusal {
 
 // refuse remembers policies that are shut, and says so to who has made them. What has changed meanwhile
 // is another one.
-func (k *Keeper) refuse(ctx context.Context, refused map[id]refusal) {
+func (k *Keeper) refuse(ctx context.Context, refused map[kubeapi.Key]refusal) {
 	for which, r := range refused {
 		k.mu.Lock()
-		now := k.policies.known[which]
+		now := k.policies.Known[which]
 		same := reflect.DeepEqual(now, r.policy)
 		if same {
 			k.refused[which] = refusal{now, r.why}
 		}
 		k.mu.Unlock()
 		if same {
-			k.Log.Error("the kernel does not take a NetworkPolicy, so it lets nothing through", "namespace", which.namespace, "policy", which.name, "reason", r.why)
+			k.Log.Error("the kernel does not take a NetworkPolicy, so it lets nothing through", "namespace", which.Namespace, "policy", which.Name, "reason", r.why)
 			k.telling.Go(func() { k.tell(ctx, now, r.why) })
 		}
 	}
@@ -132,7 +132,7 @@ func (k *Keeper) tell(ctx context.Context, p *netpolicy.Policy, why error) {
 }
 
 // kept is a policy as the kernel is to have it. The mutex is held.
-func (k *Keeper) kept(which id, p *netpolicy.Policy) netpolicy.Policy {
+func (k *Keeper) kept(which kubeapi.Key, p *netpolicy.Policy) netpolicy.Policy {
 	if r, refused := k.refused[which]; refused && r.policy == p {
 		return shut(*p)
 	}
@@ -141,14 +141,14 @@ func (k *Keeper) kept(which id, p *netpolicy.Policy) netpolicy.Policy {
 
 // forgive forgets policies that have changed, or have gone. The mutex is held.
 func (k *Keeper) forgive() {
-	maps.DeleteFunc(k.refused, func(which id, r refusal) bool { return k.policies.known[which] != r.policy })
+	maps.DeleteFunc(k.refused, func(which kubeapi.Key, r refusal) bool { return k.policies.Known[which] != r.policy })
 }
 
 // shutErr says which policies are shut; nil: none. The mutex is held.
 func (k *Keeper) shutErr() error {
 	var all []string
 	for which, r := range k.refused {
-		all = append(all, fmt.Sprintf("%s/%s: %v", which.namespace, which.name, r.why))
+		all = append(all, fmt.Sprintf("%s/%s: %v", which.Namespace, which.Name, r.why))
 	}
 	if len(all) == 0 {
 		return nil

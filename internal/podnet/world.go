@@ -6,6 +6,7 @@ import (
 	"net/netip"
 	"slices"
 
+	"kuorum/internal/kubeapi"
 	"kuorum/internal/netpolicy"
 )
 
@@ -15,28 +16,28 @@ func (k *Keeper) world(boxes []Sandbox) (w netpolicy.World, here map[Sandbox]net
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.forgive()
-	if len(k.policies.known) == 0 {
-		return w, nil, k.policies.synced
+	if len(k.policies.Known) == 0 {
+		return w, nil, k.policies.Synced
 	}
-	if !k.policies.synced || !k.pods.synced || !k.namespaces.synced {
+	if !k.policies.Synced || !k.pods.Synced || !k.namespaces.Synced {
 		return w, nil, false
 	}
-	for which, p := range k.policies.known {
+	for which, p := range k.policies.Known {
 		w.Policies = append(w.Policies, k.kept(which, p))
 	}
-	w.Namespaces = make(map[string]map[string]string, len(k.namespaces.known))
-	for which, labels := range k.namespaces.known {
-		w.Namespaces[which.name] = *labels
+	w.Namespaces = make(map[string]map[string]string, len(k.namespaces.Known))
+	for which, labels := range k.namespaces.Known {
+		w.Namespaces[which.Name] = *labels
 	}
 	w.VXLAN, w.Balancer = k.VXLAN, k.balancer
 	here = k.inside(boxes)
-	w.Pods = make([]netpolicy.Pod, 0, len(k.pods.known)+1)
+	w.Pods = make([]netpolicy.Pod, 0, len(k.pods.Known)+1)
 	add := func(p netpolicy.Pod, address netip.Addr) {
 		if p.Address = address; address.IsValid() {
 			w.Pods = append(w.Pods, p)
 		}
 	}
-	boxed, taken := map[id]bool{}, map[netip.Addr]bool{}
+	boxed, taken := map[kubeapi.Key]bool{}, map[netip.Addr]bool{}
 	for box, p := range here {
 		boxed[box.id()] = true
 		add(p, box.Address)
@@ -45,7 +46,7 @@ func (k *Keeper) world(boxes []Sandbox) (w netpolicy.World, here map[Sandbox]net
 	for _, box := range boxes {
 		taken[box.Address], taken[box.IPv6] = true, true
 	}
-	for which, p := range k.pods.known {
+	for which, p := range k.pods.Known {
 		if p.Here && boxed[which] {
 			continue
 		}
@@ -65,7 +66,7 @@ func (k *Keeper) inside(boxes []Sandbox) map[Sandbox]netpolicy.Pod {
 	here := map[Sandbox]netpolicy.Pod{}
 	for _, box := range boxes {
 		pod, ok := k.loaded[box]
-		if p := k.pods.known[box.id()]; p != nil && p.in(box) {
+		if p := k.pods.Known[box.id()]; p != nil && p.in(box) {
 			pod, ok = p.Pod, true
 		}
 		if ok {
@@ -91,19 +92,19 @@ func dnsServer(address netip.Addr) netpolicy.Pod {
 // missing is why a new pod must not run yet; nil: the kernel has its policies.
 func (k *Keeper) missing(box Sandbox) error {
 	_, loaded := k.loaded[box]
-	switch p := k.pods.known[box.id()]; {
+	switch p := k.pods.Known[box.id()]; {
 	case k.astray(box):
 		return fmt.Errorf("its address %s is of a range that is not this node's any more: flannel learns of the new one within a minute", box.Address)
-	case !k.policies.synced:
-		return unheard("NetworkPolicies", k.policies.failed)
-	case len(k.policies.known) == 0 || loaded && !k.arriving[box]:
+	case !k.policies.Synced:
+		return unheard("NetworkPolicies", k.policies.Failed)
+	case len(k.policies.Known) == 0 || loaded && !k.arriving[box]:
 		return nil
 	case k.failed != nil:
 		return fmt.Errorf("the rules of the NetworkPolicies cannot be loaded: %w", k.failed)
-	case !k.pods.synced:
-		return unheard("pods", k.pods.failed)
-	case !k.namespaces.synced:
-		return unheard("namespaces", k.namespaces.failed)
+	case !k.pods.Synced:
+		return unheard("pods", k.pods.Failed)
+	case !k.namespaces.Synced:
+		return unheard("namespaces", k.namespaces.Failed)
 	case p == nil || !p.in(box):
 		return errors.New("the API server has not told this machine's agent of the pod yet")
 	}
@@ -113,7 +114,7 @@ func (k *Keeper) missing(box Sandbox) error {
 // astray tells whether the address is none of this node's. A Node that was deleted and made anew has another range, most
 // probably, which the pod network learns later, and pods keep their addresses for life.
 func (k *Keeper) astray(box Sandbox) bool {
-	ranges := k.ranges.known[id{name: k.Node}]
+	ranges := k.ranges.Known[kubeapi.Key{Name: k.Node}]
 	return ranges != nil && !slices.ContainsFunc(*ranges, func(r netip.Prefix) bool { return r.Contains(box.Address) })
 }
 
