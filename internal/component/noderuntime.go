@@ -249,8 +249,8 @@ nftables: {minSyncPeriod: 100ms, syncPeriod: 30s}
 	if m.IPv6 != "" { // it looks for them once, when it starts; with another one it is restarted
 		text += fmt.Sprintf("nodePortAddresses: [%s/32, \"%s/128\"]\n", m.Node.Address, m.IPv6)
 	}
-	if m.Share.lab() {
-		text += "conntrack: {maxPerCore: 0, min: 0, tcpEstablishedTimeout: 0s, tcpCloseWaitTimeout: 0s}\n"
+	if m.Share.lab() { // the size of the table is the host's; its timeouts are each machine's own
+		text += "conntrack: {maxPerCore: 0, min: 0}\n"
 	}
 	if gates := m.Spec.Spec.Kubernetes.FeatureGates; len(gates) > 0 {
 		text += "featureGates:\n" + yamlGates(gates)
