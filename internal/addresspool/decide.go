@@ -14,8 +14,6 @@ type Service struct {
 	Created              string // as the API writes it: the order of texts is that of time
 	// Asks is the address that it must have, as its author has written it; empty: any.
 	Asks string
-	// Local wants packets to arrive at nodes with a pod of the Service only.
-	Local bool
 	// OnlyIPv6 tells that it has no IPv4, which all addresses are of.
 	OnlyIPv6 bool
 	// Has are the addresses that its status tells.
@@ -27,7 +25,7 @@ func (s Service) owner() string { return s.Namespace + "/" + s.Name + "/" + s.UI
 
 // takes tells whether s may have that address.
 func (s Service) takes(a netip.Addr) bool {
-	return !s.Local && !s.OnlyIPv6 && (s.Asks == "" || s.Asks == a.String())
+	return !s.OnlyIPv6 && (s.Asks == "" || s.Asks == a.String())
 }
 
 // Ledger says whose an address is: nobody else's.
@@ -83,8 +81,6 @@ func Decide(pool []netip.Addr, ledger Ledger, services []Service) (next Ledger, 
 func (s Service) reason(pool []netip.Addr) string {
 	const field = "spec.network.loadBalancers in cluster.yaml"
 	switch {
-	case s.Local:
-		return "externalTrafficPolicy Local cannot be kept: one node has the addresses of all Services, and maybe no pod of this one. Use Cluster"
 	case s.OnlyIPv6:
 		return "there are addresses of IPv4 only, and this Service has none. Use ipFamilyPolicy PreferDualStack, with IPv4 among ipFamilies"
 	case s.Asks == "":

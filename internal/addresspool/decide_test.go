@@ -66,10 +66,6 @@ func TestDecide(t *testing.T) {
 			ledger:   Ledger{first: one.owner()},
 			services: []Service{with(one, func(s *Service) { s.Asks = "192.0.2.2" })}, want: map[string]string{"one": "192.0.2.2"},
 		},
-		"local policy": {
-			ledger:   Ledger{first: one.owner()},
-			services: []Service{with(one, func(s *Service) { s.Local = true })}, why: "externalTrafficPolicy Local cannot be kept",
-		},
 		"IPv6 only": {
 			ledger:   Ledger{first: one.owner()},
 			services: []Service{with(one, func(s *Service) { s.OnlyIPv6 = true })}, why: "there are addresses of IPv4 only",
@@ -104,7 +100,7 @@ func TestDecideWhateverThereIs(t *testing.T) {
 		some := func() netip.Addr { return pool(8)[r.IntN(8)] }
 		var services []Service
 		for i := range r.IntN(9) {
-			s := Service{Namespace: "n", Name: fmt.Sprint("s", i), UID: fmt.Sprint(r.IntN(2)), Created: fmt.Sprint(r.IntN(4)), Local: r.IntN(6) == 0}
+			s := Service{Namespace: "n", Name: fmt.Sprint("s", i), UID: fmt.Sprint(r.IntN(2)), Created: fmt.Sprint(r.IntN(4)), OnlyIPv6: r.IntN(6) == 0}
 			if r.IntN(3) == 0 {
 				s.Asks = some().String()
 			}

@@ -2,6 +2,7 @@ package addresspool
 
 import (
 	"context"
+	"io"
 	"net/http"
 	"slices"
 	"time"
@@ -98,19 +99,20 @@ func watch(ctx context.Context, see func() sight, tell func(fitness)) {
 }
 
 func allAnswer(ctx context.Context, urls []string) bool {
-	return !slices.ContainsFunc(urls, func(url string) bool { return !answers(ctx, url) })
+	return !slices.ContainsFunc(urls, func(url string) bool { return !answers(ctx, http.DefaultTransport, url) })
 }
 
-func answers(ctx context.Context, url string) bool {
+func answers(ctx context.Context, by http.RoundTripper, url string) bool {
 	limited, cancel := context.WithTimeout(ctx, look)
 	defer cancel()
 	req, err := http.NewRequestWithContext(limited, http.MethodGet, url, nil)
 	if err != nil {
 		return false
 	}
-	resp, err := http.DefaultClient.Do(req)
+	resp, err := by.RoundTrip(req) // which follows no redirect of another node's
 	if err != nil {
 		return false
 	}
+	_, _ = io.CopyN(io.Discard, resp.Body, 4096) // so that the connection serves again
 	return resp.Body.Close() == nil && resp.StatusCode == http.StatusOK
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"net/netip"
-	"strings"
 	"time"
 
 	"kuorum/internal/host"
@@ -18,23 +17,23 @@ const (
 
 // guard are rules, for nft -f, by which addresses of Services lead to Services and nowhere else: what
 // kube-proxy has not led on would otherwise reach the node's own programs. Answers to connections that
-// the node itself has begun from there pass, and so does ping.
-func guard(addresses []netip.Addr) string {
-	list := make([]string, len(addresses))
-	for i, a := range addresses {
-		list[i] = a.String()
-	}
-	return noGuard + fmt.Sprintf(`table ip %s {
+// the node itself has begun from there pass, and so does ping. What a holder has sent here by link does not go back to it.
+func guard(addresses []netip.Addr, link string) string {
+	return noGuard + fmt.Sprintf(`table ip %[1]s {
 	chain in {
 		type filter hook input priority filter; policy accept;
-		ip daddr != { %s } accept
+		ip daddr != { %[2]s } accept
 		ct state != new accept
 		meta l4proto icmp accept
 		meta l4proto tcp reject with tcp reset
 		reject
 	}
+	chain on {
+		type filter hook forward priority filter + 1; policy accept;
+		ip daddr { %[2]s } iifname %[3]q drop
+	}
 }
-`, table, strings.Join(list, ", "))
+`, table, list(addresses), link)
 }
 
 // load gives rules to the kernel, by the program nft, in one transaction. It blocks for nftPatience at most.

@@ -26,7 +26,7 @@ const (
 
 // Place is what a node must know to hold the addresses in its turn. All nodes have the same Addresses and ID.
 //
-// It holds all of them at any time, whether Services have them or not: so it need not hear of Services, and
+// It holds all of them at any time, whether Services have them or not: so it need not hear of Services to do so, and
 // none is interrupted when another comes or goes.
 type Place struct {
 	Own       netip.Addr   `json:"own"` // this node's address
@@ -39,6 +39,11 @@ type Place struct {
 	Health []string `json:"health"`
 	// API are URLs that answer 200 while this node reaches the API, and so hears where pods are.
 	API []string `json:"api"`
+	// Nodes is the network of the nodes, Pods the range of all pods.
+	Nodes netip.Prefix `json:"nodes"`
+	Pods  netip.Prefix `json:"pods"`
+	// Kubeconfig is the path of one whose user may watch Services and nodes.
+	Kubeconfig string `json:"kubeconfig"`
 }
 
 // ReadPlace reads the JSON of a Place, and fails if that is not complete.
@@ -70,32 +75,34 @@ func (p Place) router() vrrp.Config {
 	}
 }
 
-// Hold has this node hold the addresses in its turn until ctx ends, and gives them up then. What fails
-// is logged once, and tried again.
-func (p Place) Hold(ctx context.Context, repeaters vrrp.Repeaters, log *slog.Logger) {
+// Hold has this node hold the addresses in its turn until ctx ends, and gives them up then. From api it hears which Services
+// want their packets at the nodes of their pods. What fails is logged once, and tried again.
+func (p Place) Hold(ctx context.Context, api Follower, repeaters vrrp.Repeaters, log *slog.Logger) {
 	for told := ""; ctx.Err() == nil; pause(ctx, look) {
-		if err := p.takePart(ctx, repeaters, log); err != nil && err.Error() != told {
+		if err := p.takePart(ctx, api, repeaters, log); err != nil && err.Error() != told {
 			told = err.Error()
 			log.ErrorContext(ctx, "cannot hold the addresses of Services in turn, will try again", "error", err)
 		}
 	}
 }
 
-func (p Place) takePart(ctx context.Context, repeaters vrrp.Repeaters, log *slog.Logger) (err error) {
+func (p Place) takePart(ctx context.Context, api Follower, repeaters vrrp.Repeaters, log *slog.Logger) (err error) {
 	router := p.router()
 	if router.Interface, err = host.LinkOf(router.Source); err != nil {
 		return err
 	}
-	loadGuard := func(ctx context.Context) error { return load(ctx, guard(p.Addresses)) }
+	loadGuard := func(ctx context.Context) error { return load(ctx, guard(p.Addresses, router.Interface)) }
 	if err := loadGuard(ctx); err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, load(context.WithoutCancel(ctx), noGuard)) }()
+	defer func() { err = errors.Join(err, load(context.WithoutCancel(ctx), noGuard+noRoutes)) }()
 	wire, err := vrrp.Open(ctx, router)
 	if err != nil {
 		return err
 	}
+	director := newDirector(p, log)
 	runner, err := vrrp.New(router, wire, holder{router, p.Addresses}, func(c vrrp.Change) {
+		director.hold(c.To == vrrp.Active)
 		log.Info("addresses of Services", "state", c.To, "was", c.From, "reason", c.Reason, "peer", c.Peer)
 	}, repeaters.For(router))
 	if err != nil {
@@ -108,6 +115,7 @@ func (p Place) takePart(ctx context.Context, repeaters vrrp.Repeaters, log *slog
 	defer cancel()
 	watching.Go(func() { p.keepRank(ctx, runner, log) })
 	watching.Go(func() { keepGuard(ctx, log, loadGuard) })
+	watching.Go(func() { director.run(ctx, api) })
 	return runner.Run(ctx)
 }
 

@@ -26,7 +26,7 @@ const (
 
 // API is what a Keeper uses of a kubeapi.Client.
 type API interface {
-	Follow(ctx context.Context, path string, heed func(kubeapi.Event))
+	Follower
 	Get(ctx context.Context, path string, into any) error
 	List(ctx context.Context, path string, item func(json.RawMessage) error) error
 	Create(ctx context.Context, path, body string, into any) error
@@ -45,22 +45,16 @@ type Keeper struct {
 // Run keeps the addresses until ctx ends. What fails is tried again.
 func (k Keeper) Run(ctx context.Context) {
 	wake := make(chan struct{}, 1)
-	poke := func() {
-		select {
-		case wake <- struct{}{}:
-		default: // it is awake
-		}
-	}
 	var following sync.WaitGroup
 	defer following.Wait()
 	following.Go(func() {
 		k.API.Follow(ctx, servicesPath, func(e kubeapi.Event) {
 			if e.Kind != kubeapi.Begun && e.Kind != kubeapi.Failed {
-				poke()
+				poke(wake)
 			}
 		})
 	})
-	next := time.AfterFunc(regularly, poke)
+	next := time.AfterFunc(regularly, func() { poke(wake) })
 	defer next.Stop()
 	said, since := map[string]string{}, time.Now()
 	for failures := 0; ; {
@@ -84,6 +78,13 @@ func (k Keeper) Run(ctx context.Context) {
 		if failures == 3 && ctx.Err() == nil { // fewer are no news: another server was quicker, or etcd elects its leader
 			k.Log.Warn("cannot give Services their addresses, will try again", "reason", err)
 		}
+	}
+}
+
+func poke(wake chan<- struct{}) {
+	select {
+	case wake <- struct{}{}:
+	default: // it is awake
 	}
 }
 

@@ -20,6 +20,17 @@ const (
 	ledgerName   = "kuorum-load-balancers"
 )
 
+type serviceStatus struct {
+	LoadBalancer struct{ Ingress []struct{ IP string } }
+}
+
+func (s serviceStatus) addresses() (all []netip.Addr) {
+	for _, in := range s.LoadBalancer.Ingress {
+		all = append(all, parse(in.IP))
+	}
+	return all
+}
+
 // readServices leaves out those that another implementation is to give addresses.
 func (k Keeper) readServices(ctx context.Context) ([]Service, error) {
 	var services []Service
@@ -27,26 +38,20 @@ func (k Keeper) readServices(ctx context.Context) ([]Service, error) {
 		var from struct {
 			Metadata struct{ Namespace, Name, UID, ResourceVersion, CreationTimestamp string }
 			Spec     struct {
-				LoadBalancerClass, LoadBalancerIP, ExternalTrafficPolicy string
-				IPFamilies                                               []string
+				LoadBalancerClass, LoadBalancerIP string
+				IPFamilies                        []string
 			}
-			Status struct {
-				LoadBalancer struct{ Ingress []struct{ IP string } }
-			}
+			Status serviceStatus
 		}
 		if err := json.Unmarshal(object, &from); err != nil || from.Spec.LoadBalancerClass != "" {
 			return err
 		}
-		s := Service{
+		services = append(services, Service{
 			Namespace: from.Metadata.Namespace, Name: from.Metadata.Name, UID: from.Metadata.UID,
 			Version: from.Metadata.ResourceVersion, Created: from.Metadata.CreationTimestamp,
-			Asks: from.Spec.LoadBalancerIP, Local: from.Spec.ExternalTrafficPolicy == "Local",
+			Asks: from.Spec.LoadBalancerIP, Has: from.Status.addresses(),
 			OnlyIPv6: slices.Equal(from.Spec.IPFamilies, []string{"IPv6"}),
-		}
-		for _, in := range from.Status.LoadBalancer.Ingress {
-			s.Has = append(s.Has, parse(in.IP))
-		}
-		services = append(services, s)
+		})
 		return nil
 	})
 	return services, err

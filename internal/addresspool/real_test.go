@@ -24,7 +24,7 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	os.Exit(testnet.Main(m, map[string]testnet.Role{"hold": holdPlace, "api": serveAPI, "serve": serve, "get": get}))
+	os.Exit(testnet.Main(m, map[string]testnet.Role{"hold": holdPlace, "api": serveAPI, "serve": serve, "get": get, "local": localPod}))
 }
 
 func holdPlace(args []string) error {
@@ -32,7 +32,7 @@ func holdPlace(args []string) error {
 	defer stop()
 	place, err := ReadPlace(args[0])
 	if err == nil {
-		place.Hold(ctx, nil, slog.New(slog.NewTextHandler(os.Stderr, nil)))
+		place.Hold(ctx, siteAPI{}, nil, slog.New(slog.NewTextHandler(os.Stderr, nil)))
 	}
 	return err
 }
@@ -67,8 +67,8 @@ const (
 func serveAPI(args []string) error {
 	node := fmt.Sprintf(itsNode, args[0])
 	kinds := map[string][2]string{
-		"/api/v1/nodes": {`"v1","kind":"NodeList"`, node}, "/api/v1/services": {`"v1","kind":"ServiceList"`, aService},
-		"/apis/discovery.k8s.io/v1/endpointslices": {`"discovery.k8s.io/v1","kind":"EndpointSliceList"`, itsPods},
+		"/api/v1/nodes": {`"v1","kind":"NodeList"`, node}, "/api/v1/services": {`"v1","kind":"ServiceList"`, aService + "," + aLocalService},
+		"/apis/discovery.k8s.io/v1/endpointslices": {`"discovery.k8s.io/v1","kind":"EndpointSliceList"`, itsPods + "," + fmt.Sprintf(itsLocalPod, args[0])},
 		"/apis/networking.k8s.io/v1/servicecidrs":  {`"networking.k8s.io/v1","kind":"ServiceCIDRList"`, ""},
 	}
 	return http.ListenAndServe("127.0.0.1:8001", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { //nolint:gosec // a test
@@ -91,6 +91,7 @@ func serveAPI(args []string) error {
 // site is nodes with kube-proxy and their Place, a machine that is a pod, and one that is a client.
 type site struct {
 	t       *testing.T
+	sw      *testnet.Switch
 	nodes   []*testnet.Machine
 	holding []*exec.Cmd
 	client  *testnet.Machine
@@ -104,7 +105,7 @@ func newSite(t *testing.T, size int) *site {
 		t.Fatal(err)
 	}
 	sw, dir := testnet.New(t), t.TempDir()
-	s := &site{t: t, client: sw.Machine("client", "10.77.0.9/24")}
+	s := &site{t: t, sw: sw, client: sw.Machine("client", "10.77.0.9/24")}
 	testnet.Start(t, sw.Machine("pod", "10.77.0.50/24").Role("serve", ":8080", "the pod"))
 	for i := range size {
 		s.all = append(s.all, netip.AddrFrom4([4]byte{10, 77, 0, byte(100 + i)}))
@@ -156,6 +157,7 @@ conntrack: {maxPerCore: 0, min: 0, tcpEstablishedTimeout: 0s, tcpCloseWaitTimeou
 func (s *site) join(m *testnet.Machine, place Place) {
 	s.t.Helper()
 	place.Addresses, place.ID = s.all, 52
+	place.Nodes, place.Pods = netip.MustParsePrefix("10.77.0.0/24"), netip.MustParsePrefix("10.244.0.0/16")
 	path := filepath.Join(s.t.TempDir(), "place.json")
 	text, err := json.Marshal(place)
 	if err == nil {

@@ -18,6 +18,7 @@ import (
 	"kuorum/internal/component"
 	"kuorum/internal/endpoint"
 	"kuorum/internal/host"
+	"kuorum/internal/kubeapi"
 	"kuorum/internal/lab"
 	"kuorum/internal/node"
 	"kuorum/internal/podnet"
@@ -121,11 +122,15 @@ func (a *app) endpoint(ctx context.Context, file, services string) error {
 	if err != nil {
 		return err
 	}
+	api, err := kubeapi.New(place.Kubeconfig, 10*time.Second)
+	if err != nil {
+		return err
+	}
 	ctx, cancel := context.WithCancel(ctx)
 	var holding sync.WaitGroup
 	defer holding.Wait()
 	defer cancel()
-	holding.Go(func() { place.Hold(ctx, repeaters, a.logger()) })
+	holding.Go(func() { place.Hold(ctx, api, repeaters, a.logger()) })
 	return endpoint.Run(ctx, file, repeaters, a.logger())
 }
 

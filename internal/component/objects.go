@@ -43,6 +43,10 @@ func SystemObjects() []Object {
 			{"apiGroups":[""],"resources":["events"],"verbs":["create"]},
 			{"apiGroups":[""],"resources":["configmaps"],"resourceNames":["` + CustomDNS + `"],"verbs":["list","watch"]}]}`},
 		binding("kuorum:policies", "kuorum:policies", "User", users.UserFlannel),
+		// So do balancers that hold the addresses of Services hear which of those want their packets at the nodes of their pods.
+		{clusterRoles + "kuorum:services", `{"apiVersion":"rbac.authorization.k8s.io/v1","kind":"ClusterRole","metadata":{"name":"kuorum:services"},"rules":[
+			{"apiGroups":[""],"resources":["services"],"verbs":["list","watch"]}]}`},
+		binding("kuorum:services", "kuorum:services", "User", users.UserFlannel),
 		// Balancers read this one to see whether an API server works, and wait behind nobody: else one that has much
 		// to do would be taken for one whose etcd hangs. By the watch, of an event that nobody writes, they see whether that has a leader.
 		{clusterRoles + "kuorum:endpoint", `{"apiVersion":"rbac.authorization.k8s.io/v1","kind":"ClusterRole","metadata":{"name":"kuorum:endpoint"},"rules":[

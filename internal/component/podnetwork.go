@@ -80,8 +80,9 @@ func serviceAddresses(m Machine) (args []string, files []File) {
 		health = append(health, fmt.Sprintf("%q", flannelHealth()))
 	}
 	const name = "services.json"
-	data := fmt.Appendf(nil, `{"own": %q, "addresses": [%s], "id": %d, "priority": %d, "health": [%s], "api": [%q]}`+"\n",
-		m.Node.Address, strings.Join(addresses, ", "), l.ID, servicePriority(m.Node), strings.Join(health, ", "), EndpointStatus+"/reached")
+	data := fmt.Appendf(nil, `{"own": %q, "addresses": [%s], "id": %d, "priority": %d, "health": [%s], "api": [%q], "nodes": %q, "pods": %q, "kubeconfig": %q}`+"\n",
+		m.Node.Address, strings.Join(addresses, ", "), l.ID, servicePriority(m.Node), strings.Join(health, ", "), EndpointStatus+"/reached",
+		m.Spec.Spec.Network.Nodes, m.Spec.Spec.Network.Pods, etc("flannel.conf"))
 	return []string{"--services", component(name)}, []File{config(name, data)}
 }
 

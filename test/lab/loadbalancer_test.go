@@ -46,6 +46,7 @@ func TestLoadBalancerServices(t *testing.T) {
 		return nil
 	})
 
+	l.servesLocally(t, "third")
 	web := l.addressOfService(t, "web")
 	answers := func(limit time.Duration, when string) {
 		t.Helper()
@@ -79,6 +80,28 @@ func TestLoadBalancerServices(t *testing.T) {
 	l.cutHolderFromAPI(t, web)
 	l.removeHolder(t, web)
 	answers(10*time.Second, "without a worker that was removed")
+}
+
+// servesLocally gives a Service of hello the policy Local, and one pod only, which is not where the addresses are.
+func (l *lab) servesLocally(t *testing.T, service string) {
+	t.Helper()
+	address := l.addressOfService(t, service)
+	holder := l.holderOf(t, address, []string{"cp1", "w1", "w2"})
+	pod := l.kubectl(t, "get", "pods", "-l", "app=hello", "--field-selector=spec.nodeName!="+holder, "-o", "jsonpath={.items[0].metadata.name}")
+	l.kubectl(t, "label", "pod", pod, "chosen=yes")
+	health := l.kubectl(t, "patch", "service", service, "--patch", `{"spec": {"externalTrafficPolicy": "Local", "selector": {"chosen": "yes"}}}`,
+		"-o", "jsonpath={.spec.healthCheckNodePort}")
+	at := l.kubectl(t, "get", "node", holder, "-o", `jsonpath={.status.addresses[?(@.type=="InternalIP")].address}`)
+	eventually(t, 15*time.Second, func() error {
+		if r := l.tryOn(t, "e1", "curl", "-sS", "--max-time", "0.3", at+":"+health); !strings.Contains(r.out, `"localEndpoints": 0`) {
+			return fmt.Errorf("kube-proxy of %s may still lead to pods elsewhere: %s%s", holder, r.out, r.talk)
+		}
+		r := l.tryOn(t, "e1", "curl", "-sS", "--max-time", "0.3", "http://"+address)
+		if !strings.Contains(r.out, pod) {
+			return fmt.Errorf("%s is at %s, and says %q: %s", address, holder, r.out, r.talk)
+		}
+		return nil
+	})
 }
 
 // workerWith sees to it that a worker has an address, and names that.

@@ -1,0 +1,263 @@
+package addresspool
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"log/slog"
+	"net/http"
+	"net/netip"
+	"reflect"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"kuorum/internal/kubeapi"
+	"kuorum/internal/nftable"
+)
+
+const (
+	nodesPath = "/api/v1/nodes?labelSelector=!node.kubernetes.io/exclude-from-external-load-balancers"
+
+	// checkEvery is how often the holder asks each node whether it has pods of a Service, unless that makes more than a
+	// question every checkApart. The others ask too, standby times less often: so they send open connections the same way
+	// from the moment they take over.
+	checkEvery = 500 * time.Millisecond
+	checkApart = 5 * time.Millisecond
+	standby    = 10
+)
+
+// Follower is what a node uses of a kubeapi.Client to hear of Services and nodes.
+type Follower interface {
+	Follow(ctx context.Context, path string, heed func(kubeapi.Event))
+}
+
+// local is a Service with externalTrafficPolicy Local that has an address of the pool.
+type local struct {
+	address    netip.Addr
+	ports      []string // as nft has them: "tcp . 80"
+	healthPort uint16   // at which kube-proxy answers 200 on nodes that have a ready pod of it
+	affinity   bool     // all connections of a client are for one pod
+}
+
+// target is a node as one Service sees it.
+type target struct {
+	service kubeapi.Key
+	health  netip.AddrPort
+}
+
+// check is what is known of a target.
+type check struct {
+	begun                  time.Time
+	running, ended, passed bool
+}
+
+// director sends the packets of local Services to the nodes that have their pods, which it finds as a cloud's load balancer does.
+// It goes on with the Services and nodes that it knows while there is no API.
+type director struct {
+	place Place
+	log   *slog.Logger
+	// The kernel and the network.
+	load    func(ctx context.Context, rules string) error
+	loaded  func() bool
+	answers func(ctx context.Context, url string) bool
+
+	holds atomic.Bool
+	wake  chan struct{}
+
+	mu       sync.Mutex
+	services kubeapi.Store[local]
+	nodes    kubeapi.Store[netip.Addr]
+	ready    bool // it has heard the API, and then each target
+	checks   map[target]*check
+	last     map[kubeapi.Key][]netip.Addr // the nodes of each Service's route
+}
+
+func newDirector(p Place, log *slog.Logger) *director {
+	loaded := func() bool {
+		n, err := nftable.Table{Family: nftable.IP, Name: routesTable}.Rules(0, routesChain)
+		return err == nil && n > 0
+	}
+	kept := &http.Transport{IdleConnTimeout: 5 * time.Minute} // for any number of targets: new connections would fill conntrack
+	ask := func(ctx context.Context, url string) bool { return answers(ctx, kept, url) }
+	return &director{place: p, log: log, load: load, loaded: loaded, answers: ask, wake: make(chan struct{}, 1)}
+}
+
+// hold says whether this node has the addresses. It does not block.
+func (d *director) hold(holds bool) {
+	d.holds.Store(holds)
+	poke(d.wake)
+}
+
+// run keeps the rules until ctx ends, and leaves them. Those of an earlier process stay until it knows better.
+func (d *director) run(ctx context.Context, api Follower) {
+	var beside sync.WaitGroup
+	defer beside.Wait()
+	beside.Go(func() { api.Follow(ctx, servicesPath, heed(d, &d.services, d.place.readLocal)) })
+	beside.Go(func() { api.Follow(ctx, nodesPath, heed(d, &d.nodes, d.place.readNode)) })
+	tick := time.NewTicker(checkEvery)
+	defer tick.Stop()
+	var kernel loading
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-d.wake:
+		case <-tick.C:
+		}
+		if routes, ready := d.turn(ctx, &beside); ready {
+			d.align(ctx, &kernel, routes)
+		}
+	}
+}
+
+// heed keeps a store of d as events tell.
+func heed[T any](d *director, into *kubeapi.Store[T], read func([]byte) (*T, error)) func(kubeapi.Event) {
+	return func(e kubeapi.Event) {
+		d.mu.Lock()
+		defer d.mu.Unlock()
+		before := into.Failed
+		if into.Heed(e, read) {
+			poke(d.wake)
+		}
+		if before == nil && into.Failed != nil {
+			d.log.Info("no news of Services with externalTrafficPolicy Local for now, will try again", "reason", into.Failed)
+		}
+	}
+}
+
+// turn begins the checks that are due, in the group, and returns the routes that those before have found.
+//
+// When no node passes, a Service's packets go where they went: pods that terminate still serve, and so do those of a node
+// whose kube-proxy restarts. One that never had a node has no route, and is left to this node's kube-proxy.
+func (d *director) turn(ctx context.Context, group *sync.WaitGroup) (routes []route, ready bool) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	checks, last := map[target]*check{}, map[kubeapi.Key][]netip.Addr{}
+	heard := d.services.Synced && d.nodes.Synced
+	for key, s := range d.services.Known {
+		var passed, before []netip.Addr
+		for _, n := range d.nodes.Known {
+			t := target{key, netip.AddrPortFrom(*n, s.healthPort)}
+			if checks[t] = d.recheck(ctx, group, t); checks[t].passed {
+				passed = append(passed, *n)
+			}
+			heard = heard && checks[t].ended
+			if slices.Contains(d.last[key], *n) {
+				before = append(before, *n)
+			}
+		}
+		if len(passed) == 0 {
+			passed = before
+		}
+		if len(passed) > 0 {
+			slices.SortFunc(passed, netip.Addr.Compare)
+			last[key], routes = passed, append(routes, route{*s, passed})
+		}
+	}
+	d.checks, d.last, d.ready = checks, last, d.ready || heard
+	slices.SortFunc(routes, func(a, b route) int { return a.address.Compare(b.address) })
+	return routes, d.ready
+}
+
+// recheck asks t if it is time to. Nobody waits for that: a node that is dead takes a second to say nothing.
+func (d *director) recheck(ctx context.Context, group *sync.WaitGroup, t target) *check {
+	c, every := d.checks[t], max(checkEvery, time.Duration(len(d.checks))*checkApart)
+	if c == nil {
+		c = &check{}
+	}
+	if !d.holds.Load() {
+		every *= standby
+	}
+	if c.running || time.Since(c.begun) < every-checkEvery/2 { // ticks are not that exact
+		return c
+	}
+	c.running, c.begun = true, time.Now()
+	group.Go(func() {
+		passed := d.answers(ctx, "http://"+t.health.String()+"/healthz")
+		d.mu.Lock()
+		defer d.mu.Unlock()
+		if passed != c.passed || !c.ended {
+			poke(d.wake)
+		}
+		c.running, c.ended, c.passed = false, true, passed
+	})
+	return c
+}
+
+// loading is what the kernel was last asked for.
+type loading struct {
+	routes []route
+	looked time.Time // when that was, or it was last found there
+	err    error
+}
+
+// align loads routes if they are news. Every guardEvery it does so too if that has failed, or somebody has removed them.
+func (d *director) align(ctx context.Context, was *loading, routes []route) {
+	news := was.looked.IsZero() || !reflect.DeepEqual(was.routes, routes)
+	if !news && time.Since(was.looked) < guardEvery {
+		return
+	}
+	was.looked = time.Now()
+	if !news && was.err == nil && (len(routes) == 0 || d.loaded()) {
+		return
+	}
+	err := d.load(ctx, routeRules(d.place.Own, d.place.Pods, routes))
+	if err != nil && was.err == nil && ctx.Err() == nil {
+		d.log.ErrorContext(ctx, "cannot send Services with externalTrafficPolicy Local to the nodes of their pods, will try again", "error", err)
+	}
+	for _, r := range routes {
+		if !slices.ContainsFunc(was.routes, func(old route) bool { return reflect.DeepEqual(old, r) }) {
+			d.log.InfoContext(ctx, "a Service with externalTrafficPolicy Local has other nodes", "address", r.address, "nodes", r.nodes)
+		}
+	}
+	was.routes, was.err = routes, err
+}
+
+// readLocal keeps nothing of other Services.
+func (p Place) readLocal(object []byte) (*local, error) {
+	var from struct {
+		Spec struct {
+			LoadBalancerClass, ExternalTrafficPolicy, SessionAffinity string
+			HealthCheckNodePort                                       uint16
+			Ports                                                     []struct {
+				Protocol string
+				Port     uint16
+			}
+		}
+		Status serviceStatus
+	}
+	if err := json.Unmarshal(object, &from); err != nil {
+		return nil, fmt.Errorf("cannot read a Service: %w", err)
+	}
+	has := from.Status.addresses()
+	ours := from.Spec.LoadBalancerClass == "" && len(has) > 0 && slices.Contains(p.Addresses, has[0])
+	if !ours || from.Spec.ExternalTrafficPolicy != "Local" {
+		return nil, nil
+	}
+	s := &local{address: has[0], healthPort: from.Spec.HealthCheckNodePort, affinity: from.Spec.SessionAffinity == "ClientIP"}
+	for _, port := range from.Spec.Ports { // the API has seen to it that there are some, of TCP, UDP or SCTP
+		s.ports = append(s.ports, fmt.Sprint(strings.ToLower(port.Protocol), " . ", port.Port))
+	}
+	return s, nil
+}
+
+// readNode keeps a node's address, if that is a neighbour's: a kubelet may say what it likes there.
+func (p Place) readNode(object []byte) (*netip.Addr, error) {
+	var from struct {
+		Status struct {
+			Addresses []struct{ Type, Address string }
+		}
+	}
+	if err := json.Unmarshal(object, &from); err != nil {
+		return nil, fmt.Errorf("cannot read a node: %w", err)
+	}
+	for _, has := range from.Status.Addresses {
+		if a := parse(has.Address); has.Type == "InternalIP" && p.Nodes.Contains(a) && !slices.Contains(p.Addresses, a) {
+			return &a, nil
+		}
+	}
+	return nil, nil
+}
