@@ -233,7 +233,7 @@ func yamlGates(gates map[string]bool) string {
 }
 
 // kubeProxy runs in nftables mode. In a lab the limits of conntrack are the host
-// kernel's, not the machine's: 0 leaves them as they are.
+// kernel's, not the machine's: 0 leaves them as they are. Its timeouts are the machine's.
 func kubeProxy(m Machine) Component {
 	text := fmt.Sprintf(`apiVersion: kubeproxy.config.k8s.io/v1alpha1
 kind: KubeProxyConfiguration
@@ -249,7 +249,7 @@ nftables: {minSyncPeriod: 100ms, syncPeriod: 30s}
 	if m.IPv6 != "" { // it looks for them once, when it starts; with another one it is restarted
 		text += fmt.Sprintf("nodePortAddresses: [%s/32, \"%s/128\"]\n", m.Node.Address, m.IPv6)
 	}
-	if m.Share.lab() { // the size of the table is the host's; its timeouts are each machine's own
+	if m.Share.lab() {
 		text += "conntrack: {maxPerCore: 0, min: 0}\n"
 	}
 	if gates := m.Spec.Spec.Kubernetes.FeatureGates; len(gates) > 0 {
