@@ -37,7 +37,7 @@ type Root struct {
 func (r Root) Enter(hierarchies []Hierarchy) error {
 	root := filepath.Join(r.Dir, "root")
 	steps := []func(string) error{
-		r.overlay, r.own, r.kernel, cgroupMounts(hierarchies), r.sysctls, wholeComputer, r.binds, pivot,
+		r.overlay, r.own, wholeProc, r.kernel, cgroupMounts(hierarchies), r.sysctls, wholeComputer, r.binds, pivot,
 	}
 	for _, step := range steps {
 		if err := step(root); err != nil {
@@ -93,6 +93,16 @@ func (r Root) own(root string) error {
 		}
 	}
 	return nil
+}
+
+// wholeProc mounts a /proc of which no part is covered: without one the kernel mounts none for a pod in a user namespace
+// (mnt_already_visible in fs/namespace.c). It counts although nobody reaches it, below what will be /run.
+func wholeProc(root string) error {
+	hidden := filepath.Join(root, "run", "proc")
+	if err := os.MkdirAll(hidden, 0o755); err != nil {
+		return fmt.Errorf("cannot make the machine's /proc: %w", err)
+	}
+	return mount("proc", hidden, "proc", unix.MS_NOSUID|unix.MS_NODEV|unix.MS_NOEXEC, "")
 }
 
 // kernel mounts what the kernel shows to this machine. Devices are the host's.

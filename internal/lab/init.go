@@ -114,7 +114,20 @@ func build(plan blueprint) error {
 			return err
 		}
 	}
+	if err := furnishVar(); err != nil {
+		return fmt.Errorf("cannot make the machine's /var: %w", err)
+	}
 	return linkTools(plan.Tools)
+}
+
+// furnishVar gives /var, which begins empty, what programs expect there (FHS 3.0, chapter 5). The links are relative,
+// so that they lead to the same through /proc/PID/root. A lab from before has a directory in the place of one.
+func furnishVar() error {
+	return errors.Join(
+		os.MkdirAll("/run/lock", 0o755), os.MkdirAll("/var/tmp", 0o755), os.Chmod("/var/tmp", 0o777|fs.ModeSticky),
+		os.RemoveAll("/var/run"), os.Symlink("../run", "/var/run"),
+		os.RemoveAll("/var/lock"), os.Symlink("../run/lock", "/var/lock"),
+	)
 }
 
 // replace writes a file of the machine's own where the host may have a link: systemd-resolved's

@@ -232,6 +232,22 @@ func TestPodSecurityHolds(t *testing.T) {
 	}
 }
 
+// TestPodInUserNamespace: its root is nobody on the machine, whose /proc is covered in part.
+func TestPodInUserNamespace(t *testing.T) {
+	l := threeServers(t)
+	l.kubectl(t, "run", "apart", "--image=registry.k8s.io/pause:3.10.2", `--overrides={"spec": {"hostUsers": false, "nodeName": "cp1"}}`)
+	t.Cleanup(func() { l.kubectl(t, "delete", "pod", "apart", "--timeout=60s") })
+	l.kubectl(t, "wait", "pod/apart", "--for=condition=Ready", "--timeout=60s")
+	if users := l.on(t, "cp1", "sh", "-c", `for pid in $(pgrep -x pause); do cat /proc/$pid/uid_map; done`); !regexp.MustCompile(`(?m)^ +0 +[1-9]\d* +65536$`).MatchString(users) {
+		t.Errorf("the pods of cp1 have the users\n%s", users)
+	}
+}
+
+// TestVarIsAsOnAnyMachine: manifests and books name containerd's socket below /var/run.
+func TestVarIsAsOnAnyMachine(t *testing.T) {
+	threeServers(t).on(t, "cp1", "sh", "-ec", "test -S /var/run/containerd/containerd.sock; test -d /var/lock/; test -k /var/tmp")
+}
+
 func TestExternalIPsAreRefused(t *testing.T) {
 	l := threeServers(t)
 	const service = "apiVersion: v1\nkind: Service\nmetadata: {name: thief}\nspec: {externalIPs: [192.0.2.1], ports: [{port: 80}]}\n"
