@@ -61,8 +61,8 @@ runner:
 smoke: needs bundle build runner ## run some specs of upstream's conformance suite, as root
 	$(runner) -smoke
 
-conformance: needs bundle build runner ## run all of it: FOCUS=REGEXP SKIP=REGEXP TIMES=N RESUME=1 DISRUPTIVE=1 SCTP=1
-	$(runner) $(if $(FOCUS),-focus '$(FOCUS)') $(if $(SKIP),-skip '$(SKIP)') $(if $(TIMES),-times $(TIMES)) $(if $(RESUME),-resume) $(if $(DISRUPTIVE),-disruptive) $(if $(SCTP),-sctp)
+conformance: needs bundle build runner ## run all of it: FOCUS=REGEXP SKIP=REGEXP TIMES=N RESUME=1 NETWORK=vxlan|host-gw DISRUPTIVE=1 SCTP=1
+	$(runner) $(if $(FOCUS),-focus '$(FOCUS)') $(if $(SKIP),-skip '$(SKIP)') $(if $(TIMES),-times $(TIMES)) $(if $(RESUME),-resume) $(if $(NETWORK),-network $(NETWORK)) $(if $(DISRUPTIVE),-disruptive) $(if $(SCTP),-sctp)
 
 lint: ## check style, with .golangci.yml
 	$(lint) run ./...

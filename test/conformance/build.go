@@ -33,7 +33,7 @@ func (p place) build(ctx context.Context) error {
 	for _, args := range [][]string{
 		{
 			"build", "-trimpath", stamp, "-o", p.bin + "/", "github.com/onsi/ginkgo/v2/ginkgo", "k8s.io/sample-apiserver",
-			"k8s.io/kubernetes/test/images/nonewprivs", "k8s.io/kubernetes/test/images/agnhost",
+			"k8s.io/kubernetes/test/images/nonewprivs", "k8s.io/kubernetes/test/images/regression-issue-74839", "k8s.io/kubernetes/test/images/agnhost",
 		},
 		{"test", "-c", "-trimpath", stamp, "-o", p.suite(), "k8s.io/kubernetes/test/e2e"},
 	} {

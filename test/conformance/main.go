@@ -2,11 +2,12 @@
 // a worker. It needs no registry: the images are made here, and served inside the lab as a mirror
 // of registry.k8s.io. It is a tool of the build (make conformance) and runs as root.
 //
-//	conformance [-focus REGEXP] [-skip REGEXP] [-procs N] [-times N] [-resume]
+//	conformance [-focus REGEXP] [-skip REGEXP] [-procs N] [-times N] [-resume] [-network vxlan|host-gw]
 //	conformance -smoke | -disruptive | -sctp
 package main
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -44,6 +45,8 @@ spec:
 // options of a run.
 type options struct {
 	focus, skip string
+	network     string // the backend of a lab for the specs of the network
+	machines    string // the rest of the lab's cluster.yaml
 	procs       int
 	times       int // in the same lab
 	resume      bool
@@ -56,8 +59,9 @@ type options struct {
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	var o options
-	flag.StringVar(&o.focus, "focus", `\[Conformance\]`, "specs whose names this regular expression matches")
+	flag.StringVar(&o.focus, "focus", "", "specs whose names this regular expression matches: those marked [Conformance], unless you say so")
 	flag.StringVar(&o.skip, "skip", "", "but those that this one matches")
+	flag.StringVar(&o.network, "network", "", "run the specs of [sig-network] instead, in a lab with this backend: vxlan for most, host-gw for the rest")
 	flag.IntVar(&o.procs, "procs", 3*runtime.NumCPU(), "specs at a time, of those that may run beside others: three a processor, unless you say so")
 	flag.IntVar(&o.times, "times", 1, "run them so many times, one after another in the same lab: what it does not give back adds up there")
 	flag.BoolVar(&o.resume, "resume", false, "go on with the lab and the results of an interrupted run")
@@ -74,20 +78,31 @@ func main() {
 	}
 }
 
-func run(ctx context.Context, o options) error {
-	if o.times < 1 {
-		return fmt.Errorf("-times %d runs nothing: say 1 or more", o.times)
-	}
-	results := "results"
+// choose fills in the lab and the specs of the kind of run that o asks for, and names the directory of its results.
+func (o *options) choose() (results string, err error) {
+	o.machines = plain
 	switch {
+	case o.times < 1:
+		return "", fmt.Errorf("-times %d runs nothing: say 1 or more", o.times)
 	case o.smoke:
-		results = "smoke"
-		o.focus, o.procs = smoke(), min(o.procs, 2*runtime.NumCPU()) // more of them start pods than of all specs
+		o.focus, o.procs = anyOf(ofEveryArea()...), min(o.procs, 2*runtime.NumCPU()) // more of them start pods than of all specs
+		return "smoke", nil
 	case o.disruptive:
-		results = "disruptive"
-		o.focus, o.procs = disruptive, 1
+		o.machines, o.focus, o.procs = tainted, disruptive, 1
+		return "disruptive", nil
 	case o.sctp:
-		results = "sctp"
+		return "sctp", nil
+	case o.network != "":
+		return o.network, o.forNetwork()
+	}
+	o.focus = cmp.Or(o.focus, `\[Conformance\]`)
+	return "results", nil
+}
+
+func run(ctx context.Context, o options) error {
+	results, err := o.choose()
+	if err != nil {
+		return err
 	}
 	p, err := newPlace(results)
 	if err != nil {
@@ -140,14 +155,13 @@ func runApart(ctx context.Context, p place, o options) (err error) {
 
 // runInLab brings the lab up, and runs the suite in its network.
 func (p place) runInLab(ctx context.Context, o options) error {
-	file, machines := filepath.Join(p.dir, "cluster.yaml"), plain
+	file := filepath.Join(p.dir, "cluster.yaml")
 	if o.disruptive {
-		machines = tainted
 		if err := p.makeTools(ctx); err != nil {
 			return err
 		}
 	}
-	if err := os.WriteFile(file, []byte(spec+machines+"\n"), 0o644); err != nil {
+	if err := os.WriteFile(file, []byte(spec+o.machines+"\n"), 0o644); err != nil {
 		return err
 	}
 	if err := p.kuorum(ctx, "up", "-f", file); err != nil {
@@ -183,6 +197,11 @@ const secondTries = 2
 func runInside(ctx context.Context, p place, o options) error {
 	if err := p.serveImages(ctx); err != nil {
 		return err
+	}
+	if o.network != "" {
+		if err := comeFromAfar(ctx); err != nil {
+			return err
+		}
 	}
 	if o.disruptive {
 		if err := p.openBastion(ctx); err != nil {

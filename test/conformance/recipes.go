@@ -60,10 +60,11 @@ func recipes() []recipe {
 	// The spec of image volumes looks there for the name of the system from which upstream makes its images.
 	system := file{to: "etc/os-release", text: "PRETTY_NAME=\"Debian's packages in place of Alpine Linux\"\n", mode: 0o644}
 	return []recipe{{
-		names: []string{"e2e-test-images/agnhost:2.63.0", "e2e-test-images/agnhost:2.55"}, packages: tools(), files: agnhost,
+		names: []string{"e2e-test-images/agnhost:2.63.0", "e2e-test-images/agnhost:2.55"}, packages: tools(),
+		files:  slices.Concat(agnhost, []file{{to: "coredns", from: "coredns"}}),
 		config: v1.Config{Entrypoint: []string{"/agnhost"}, Cmd: []string{"pause"}},
 	}, pet("nautilus"), pet("kitten", system), {
-		names: []string{"e2e-test-images/busybox:1.37.0-1"}, packages: shell(),
+		names: []string{"e2e-test-images/busybox:1.37.0-1", "build-image/distroless-iptables:v0.9.6"}, packages: shell(),
 		files: []file{
 			{to: "bin/sysctl", target: "busybox"}, // Debian's is in /sbin
 			// Specs look for what busybox's shell says, and call it /bin/sh. Others look for variables with names such
@@ -82,6 +83,10 @@ func recipes() []recipe {
 		names: []string{"e2e-test-images/nonewprivs:1.4"}, packages: shell(),
 		files:  []file{{to: "usr/local/bin/nnp", from: "nonewprivs", mode: 0o4755}},
 		config: v1.Config{Cmd: []string{"nnp"}},
+	}, {
+		names:  []string{"e2e-test-images/regression-issue-74839:1.4"},
+		files:  []file{{to: "regression-issue-74839", from: "regression-issue-74839"}},
+		config: v1.Config{Entrypoint: []string{"/regression-issue-74839"}},
 	}, {
 		names: []string{"e2e-test-images/sample-apiserver:1.29.2"}, packages: shell(),
 		files:  []file{{to: "sample-apiserver", from: "sample-apiserver"}},

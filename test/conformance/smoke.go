@@ -1,10 +1,6 @@
 package main
 
-import (
-	"fmt"
-	"regexp"
-	"strings"
-)
+import "fmt"
 
 // ofEveryArea is a part of the names of specs that together touch all that the suite does, in some
 // minutes. Most need pods; of specs that try one thing in many ways there is one.
@@ -57,15 +53,6 @@ func ofEveryArea() []string {
 		"Downward API volume should update labels on modification",
 		"PersistentVolumes CSI Conformance should apply changes to a pv/pvc status",
 	}
-}
-
-// smoke is a regular expression for the names of those specs.
-func smoke() string {
-	var names []string
-	for _, name := range ofEveryArea() {
-		names = append(names, regexp.QuoteMeta(name))
-	}
-	return strings.Join(names, "|")
 }
 
 // touchesAll fails where one of them has not been run: another version may call it otherwise.

@@ -56,6 +56,9 @@ func (p place) runSuite(ctx context.Context, o options, warm bool) error {
 		these := append(slices.Clip(args), side.file+floods, "--label-filter="+side.labels, "--procs="+strconv.Itoa(side.procs),
 			"--output-dir="+p.results, "--junit-report="+filepath.Base(report)+".xml", p.suite(),
 			"--", "--provider="+o.provider(), "--kubeconfig="+config, "--kubectl-path="+filepath.Join(p.top, "build", "bundle", "bin", "kubectl"))
+		if o.network != "" { // only the first process counts them, and in the others specs that need two would skip themselves
+			these = append(these, "--num-nodes="+strconv.Itoa(len(fresh)))
+		}
 		if err := p.watch(ctx, report+".log", filepath.Join(p.bin, "ginkgo"), these...); err != nil {
 			return err
 		}
