@@ -43,7 +43,7 @@ func SystemObjects() []Object {
 			{"apiGroups":[""],"resources":["events"],"verbs":["create"]},
 			{"apiGroups":[""],"resources":["configmaps"],"resourceNames":["` + CustomDNS + `"],"verbs":["list","watch"]}]}`},
 		binding("kuorum:policies", "kuorum:policies", "User", users.UserFlannel),
-		// So do balancers that hold the addresses of Services hear which of those want their packets at the nodes of their pods.
+		// Balancers that hold the addresses of Services ask as flannel's user too, for those with externalTrafficPolicy Local.
 		{clusterRoles + "kuorum:services", `{"apiVersion":"rbac.authorization.k8s.io/v1","kind":"ClusterRole","metadata":{"name":"kuorum:services"},"rules":[
 			{"apiGroups":[""],"resources":["services"],"verbs":["list","watch"]}]}`},
 		binding("kuorum:services", "kuorum:services", "User", users.UserFlannel),
