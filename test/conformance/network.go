@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"os/exec"
-	"regexp"
 	"strings"
 )
 
@@ -44,15 +43,6 @@ func notHere() string {
 		"[Disruptive]", "[Feature:SCTPConnectivity]", "[Provider:GCE]", "[Feature:Networking-", "[Feature:KubeProxyNFAcct]",
 		"[Feature:PerformanceDNS]", "DNS configMap nameserver", "should handle load balancer cleanup finalizer", "should check kube-proxy urls",
 	)
-}
-
-// anyOf is a regular expression for names that have one of those parts.
-func anyOf(parts ...string) string {
-	quoted := make([]string, len(parts))
-	for i, part := range parts {
-		quoted[i] = regexp.QuoteMeta(part)
-	}
-	return strings.Join(quoted, "|")
 }
 
 // forNetwork chooses the lab and the specs for the backend that o names.

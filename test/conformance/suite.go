@@ -11,6 +11,7 @@ import (
 	"regexp"
 	"slices"
 	"strconv"
+	"strings"
 	"syscall"
 	"time"
 )
@@ -86,6 +87,15 @@ func (p place) runSuite(ctx context.Context, o options, warm bool) error {
 		return touchesAll(after)
 	}
 	return nil
+}
+
+// anyOf is a regular expression for names that have one of those parts.
+func anyOf(parts ...string) string {
+	quoted := make([]string, len(parts))
+	for i, part := range parts {
+		quoted[i] = regexp.QuoteMeta(part)
+	}
+	return strings.Join(quoted, "|")
 }
 
 // failedSpecs is how many have failed, where they say why, and what is left of all, if anything.
