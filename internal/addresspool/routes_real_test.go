@@ -156,16 +156,6 @@ func (s *site) behindRouter() *testnet.Machine {
 	return far
 }
 
-func networkOf(t *testing.T, m *testnet.Machine) *os.File {
-	t.Helper()
-	f, err := os.Open(fmt.Sprint("/proc/self/fd/", m.Descriptor()))
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { _ = f.Close() })
-	return f
-}
-
 // TestRealLocalService: with the policy Local the pods of all nodes get clients, and see their addresses. Connections stay with a
 // node that gets no new ones, and with all others when the holder dies.
 func TestRealLocalService(t *testing.T) {
@@ -173,12 +163,12 @@ func TestRealLocalService(t *testing.T) {
 	for i, m := range s.nodes {
 		testnet.Start(t, m.Role("local", strconv.Itoa(i)))
 	}
-	client, long := networkOf(t, s.client), strings.Repeat("x", 20_000)
+	client, long := s.client.File(), strings.Repeat("x", 20_000)
 	without := func(node int) []int { return slices.Delete(slices.Clone(all), node, node+1) }
 	s.answers(20*time.Second, "at first")
 	s.reaches(client, "tcp", "hello", all, "by TCP")
 	s.reaches(client, "udp", long, all, "by UDP, in fragments")
-	s.reaches(networkOf(t, s.behindRouter()), "tcp", long, all, "by a way for short packets")
+	s.reaches(s.behindRouter().File(), "tcp", long, all, "by a way for short packets")
 	holder := s.holder()
 	if _, err := host.DialIn(t.Context(), client, "tcp", "10.77.0.102:7000"); !errors.Is(err, syscall.ECONNREFUSED) {
 		t.Errorf("at a port that is not the Service's: %v", err)
@@ -226,7 +216,7 @@ func TestRealHoldersThatDisagree(t *testing.T) {
 		service := local{address: parse("10.77.0.102"), ports: []string{"udp . 80"}}
 		m.Run("nft", routeRules(own, netip.MustParsePrefix("10.244.0.0/16"), []route{{service, []netip.Addr{other}}}))
 	}
-	conn, err := host.DialIn(t.Context(), networkOf(t, client), "udp", "10.77.0.102:80")
+	conn, err := host.DialIn(t.Context(), client.File(), "udp", "10.77.0.102:80")
 	if err != nil {
 		t.Fatal(err)
 	}

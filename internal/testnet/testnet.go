@@ -49,15 +49,18 @@ func (n Namespace) Command(ctx context.Context, argv ...string) *exec.Cmd {
 	return exec.CommandContext(ctx, "nsenter", append([]string{"-t", n.pid, "-n", "--"}, argv...)...)
 }
 
-// Descriptor is n for who opens a socket there. It is closed when the test ends.
-func (n Namespace) Descriptor() int {
+// Descriptor is that of File.
+func (n Namespace) Descriptor() int { return int(n.File().Fd()) }
+
+// File is n for who opens a socket there. It is closed when the test ends.
+func (n Namespace) File() *os.File {
 	n.t.Helper()
 	f, err := os.Open("/proc/" + n.pid + "/ns/net")
 	if err != nil {
 		n.t.Fatal(err)
 	}
 	n.t.Cleanup(func() { _ = f.Close() })
-	return int(f.Fd())
+	return f
 }
 
 // Run waits until a command in n has ended, and returns what it printed. If it
