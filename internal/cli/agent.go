@@ -122,10 +122,7 @@ func (a *app) endpoint(ctx context.Context, file, services string) error {
 	if err != nil {
 		return err
 	}
-	api, err := kubeapi.New(place.Kubeconfig, 10*time.Second)
-	if err != nil {
-		return err
-	}
+	api := kubeapi.Lazy{Kubeconfig: place.Kubeconfig, Patience: 10 * time.Second} // the API's clients must not depend on that file
 	ctx, cancel := context.WithCancel(ctx)
 	var holding sync.WaitGroup
 	defer holding.Wait()

@@ -78,16 +78,21 @@ func adminPair(t *testing.T, set *pki.Set) pki.Pair {
 	return pair
 }
 
-// testClient uses a kubeconfig that holds all of it.
-func testClient(t *testing.T, handler http.HandlerFunc) *Client {
+// testKubeconfig is of a testAPI, and holds all of it.
+func testKubeconfig(t *testing.T, handler http.HandlerFunc) []byte {
 	t.Helper()
 	url, set := testAPI(t, handler)
 	config, err := pki.Kubeconfig(url, "kuorum-demo", adminPair(t, set), set.Cluster.Pair().Cert)
 	if err != nil {
 		t.Fatal(err)
 	}
+	return config
+}
+
+func testClient(t *testing.T, handler http.HandlerFunc) *Client {
+	t.Helper()
 	path := filepath.Join(t.TempDir(), "admin.conf")
-	write(t, path, config)
+	write(t, path, testKubeconfig(t, handler))
 	client, err := New(path, patience)
 	if err != nil {
 		t.Fatal(err)
@@ -303,5 +308,27 @@ func TestPatienceAndContext(t *testing.T) {
 	cancel()
 	if err := client.Get(ctx, "/", nil); !errors.Is(err, context.Canceled) {
 		t.Errorf("a caller that has gone: %v", err)
+	}
+}
+
+func TestLazyWaitsForItsKubeconfig(t *testing.T) {
+	config := testKubeconfig(t, func(w http.ResponseWriter, _ *http.Request) {
+		fmt.Fprint(w, `{"metadata":{"resourceVersion":"1"},"items":[]}`)
+	})
+	path := filepath.Join(t.TempDir(), "admin.conf")
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	var told []EventKind
+	Lazy{path, patience}.Follow(ctx, "/api/v1/things", func(e Event) {
+		told = append(told, e.Kind)
+		if errors.Is(e.Err, os.ErrNotExist) {
+			write(t, path, config)
+		}
+		if e.Kind == Synced {
+			cancel()
+		}
+	})
+	if diff := cmp.Diff([]EventKind{Failed, Begun, Synced}, told); diff != "" {
+		t.Errorf("events (-want +got):\n%s", diff)
 	}
 }

@@ -74,6 +74,30 @@ func (c *Client) Follow(ctx context.Context, path string, heed func(Event)) {
 	}
 }
 
+// Lazy has the arguments of New, for a process that has other work while its kubeconfig cannot be used.
+type Lazy struct {
+	Kubeconfig string
+	Patience   time.Duration
+}
+
+// Follow is that of a Client. Until there can be one it tries each second, and tells heed once why it has Failed.
+func (l Lazy) Follow(ctx context.Context, path string, heed func(Event)) {
+	for told := false; ctx.Err() == nil; told = true {
+		c, err := New(l.Kubeconfig, l.Patience)
+		if err == nil {
+			c.Follow(ctx, path, heed)
+			return
+		}
+		if !told {
+			heed(Event{Kind: Failed, Err: fmt.Errorf("cannot follow %s: %w", path, err)})
+		}
+		select {
+		case <-ctx.Done():
+		case <-time.After(time.Second):
+		}
+	}
+}
+
 type follower struct {
 	*Client
 	path    string
