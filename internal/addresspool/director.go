@@ -64,8 +64,9 @@ type director struct {
 	loaded  func() bool
 	answers func(ctx context.Context, url string) bool
 
-	holds atomic.Bool
-	wake  chan struct{}
+	holds   atomic.Bool
+	refused atomic.Bool // the kernel has not taken the latest routes
+	wake    chan struct{}
 
 	mu       sync.Mutex
 	services kubeapi.Store[local]
@@ -191,7 +192,6 @@ func (d *director) recheck(ctx context.Context, group *sync.WaitGroup, t target)
 type loading struct {
 	routes []route
 	looked time.Time // when that was, or it was last found there
-	err    error
 }
 
 // align loads routes if they are news. Every guardEvery it does so too if that has failed, or somebody has removed them.
@@ -201,19 +201,20 @@ func (d *director) align(ctx context.Context, was *loading, routes []route) {
 		return
 	}
 	was.looked = time.Now()
-	if !news && was.err == nil && (len(routes) == 0 || d.loaded()) {
+	if !news && !d.refused.Load() && (len(routes) == 0 || d.loaded()) {
 		return
 	}
 	err := d.load(ctx, routeRules(d.place.Own, d.place.Pods, routes))
-	if err != nil && was.err == nil && ctx.Err() == nil {
-		d.log.ErrorContext(ctx, "cannot send Services with externalTrafficPolicy Local to the nodes of their pods, will try again", "error", err)
+	if told := d.refused.Swap(err != nil); err != nil && !told && ctx.Err() == nil {
+		d.log.ErrorContext(ctx, "cannot send Services with externalTrafficPolicy Local to the nodes of their pods, will try again",
+			"error", err, "needs", "the kernel's modules nft_dup_ipv4 and nft_hash")
 	}
 	for _, r := range routes {
 		if !slices.ContainsFunc(was.routes, func(old route) bool { return reflect.DeepEqual(old, r) }) {
 			d.log.InfoContext(ctx, "a Service with externalTrafficPolicy Local has other nodes", "address", r.address, "nodes", r.nodes)
 		}
 	}
-	was.routes, was.err = routes, err
+	was.routes = routes
 }
 
 // readLocal keeps nothing of other Services.

@@ -204,8 +204,12 @@ func TestRoutesAreKept(t *testing.T) {
 		}
 		w.change(func() { w.rules, w.refusal = "", errors.New("no memory") })
 		w.expect(t, time.Minute, "", "the kernel was full")
+		meanwhile := w.refused.Load()
 		w.change(func() { w.refusal = nil })
 		w.expect(t, guardEvery, "12", "it had room again")
+		if !meanwhile || w.refused.Load() {
+			t.Errorf("refused while the kernel was full: %v, and afterwards: %v", meanwhile, w.refused.Load())
+		}
 		if w.loads != 13 || strings.Count(w.said.String(), "no memory") != 1 {
 			t.Errorf("%d loads, and it says: %s", w.loads, &w.said)
 		}

@@ -19,7 +19,7 @@ type fitness string
 
 const (
 	unfit    fitness = "kube-proxy or the pod network does not answer"
-	outdated fitness = "its rules may be out of date: it has been without the API"
+	outdated fitness = "its rules may be out of date: it has been without the API, or its kernel has refused them"
 	fit      fitness = "may hold them"
 )
 
@@ -43,6 +43,7 @@ func (f fitness) rank(own uint8) (priority uint8, impaired bool) {
 type sight struct {
 	healthy bool // see Place.Health
 	hasAPI  bool
+	refused bool // the routes of local Services, by the kernel
 	holds   bool // the addresses
 	needed  bool // their holder is unfit: any rules are better
 }
@@ -56,8 +57,8 @@ func (s sight) side() vrrp.Side {
 	return vrrp.Minority
 }
 
-// checkups are when a node was last found healthy, with the API, without it, and needed.
-type checkups struct{ healthy, withAPI, withoutAPI, needed time.Time }
+// checkups are when a node was last found healthy, able to follow the API, not able to, and needed.
+type checkups struct{ healthy, current, behind, needed time.Time }
 
 // judge notes s. A holder is the last to be outdated and the first to be fit again, so an API that fails for all
 // moves nothing, although nodes learn of it some moments apart. Of several that were needed, too, it is the last.
@@ -65,10 +66,10 @@ func (c *checkups) judge(now time.Time, s sight) fitness {
 	if s.healthy {
 		c.healthy = now
 	}
-	if s.hasAPI {
-		c.withAPI = now
+	if s.hasAPI && !s.refused {
+		c.current = now
 	} else {
-		c.withoutAPI = now
+		c.behind = now
 	}
 	if s.needed && !s.holds {
 		c.needed = now
@@ -77,7 +78,7 @@ func (c *checkups) judge(now time.Time, s sight) fitness {
 	switch {
 	case !recent(c.healthy):
 		return unfit
-	case s.holds && !recent(c.withAPI) && !recent(c.needed), !s.holds && !s.needed && recent(c.withoutAPI):
+	case s.holds && !recent(c.current) && !recent(c.needed), !s.holds && !s.needed && recent(c.behind):
 		return outdated
 	}
 	return fit

@@ -26,6 +26,10 @@ func TestWatch(t *testing.T) {
 			func(works bool) sight { return sight{healthy: true, hasAPI: works, holds: true} },
 			map[int]fitness{0: outdated, 3: fit, 39: outdated},
 		},
+		"the kernel of the holder": {
+			func(works bool) sight { return sight{healthy: true, hasAPI: true, refused: !works, holds: true} },
+			map[int]fitness{0: outdated, 3: fit, 39: outdated},
+		},
 		"the API of another node": {
 			func(works bool) sight { return sight{healthy: true, hasAPI: works} },
 			map[int]fitness{0: outdated, 24: fit, 30: outdated},

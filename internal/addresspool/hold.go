@@ -113,16 +113,16 @@ func (p Place) takePart(ctx context.Context, api Follower, repeaters vrrp.Repeat
 	var watching sync.WaitGroup
 	defer watching.Wait()
 	defer cancel()
-	watching.Go(func() { p.keepRank(ctx, runner, log) })
+	watching.Go(func() { p.keepRank(ctx, runner, director, log) })
 	watching.Go(func() { keepGuard(ctx, log, loadGuard) })
 	watching.Go(func() { director.run(ctx, api) })
 	return runner.Run(ctx)
 }
 
 // keepRank has the router take part as this node's fitness has it, until ctx ends.
-func (p Place) keepRank(ctx context.Context, runner *vrrp.Runner, log *slog.Logger) {
+func (p Place) keepRank(ctx context.Context, runner *vrrp.Runner, d *director, log *slog.Logger) {
 	see := func() sight {
-		s := sight{healthy: allAnswer(ctx, p.Health), hasAPI: allAnswer(ctx, p.API)}
+		s := sight{healthy: allAnswer(ctx, p.Health), hasAPI: allAnswer(ctx, p.API), refused: d.refused.Load()}
 		runner.SetSide(s.side())
 		router := runner.Status()
 		s.holds, s.needed = router.State == vrrp.Active, router.ActivePriority == unfitPriority
