@@ -28,6 +28,7 @@ import (
 
 func (a *app) agentCommand() *cobra.Command {
 	var options node.Options
+	var stop bool
 	cmd := &cobra.Command{
 		Use:   "agent",
 		Short: "The node agent: keeps the components of this machine running",
@@ -37,8 +38,16 @@ order and ends it; SIGUSR1, or a crash, ends the agent alone and leaves them to
 the next one.`,
 		Hidden: true,
 		Args:   cobra.NoArgs,
-		RunE:   func(cmd *cobra.Command, _ []string) error { return a.agent(cmd.Context(), options) },
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			ctx, cancel := context.WithCancel(cmd.Context())
+			defer cancel()
+			if stop {
+				cancel()
+			}
+			return a.agent(ctx, options)
+		},
 	}
+	cmd.Flags().BoolVar(&stop, "stop", false, "begin as after SIGTERM: stop what an earlier agent has left running, and end")
 	cmd.Flags().StringVar(&options.Bundle, "bundle", "", "directory of the unpacked bundle")
 	cmd.Flags().IntVar(&options.Machines, "machines", 0, "how many machines of a lab share this computer; 0: it is the node's own")
 	return cmd

@@ -13,6 +13,7 @@ import (
 	"os/signal"
 	"path/filepath"
 	"runtime"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -261,7 +262,7 @@ func (i *initProcess) run(words <-chan string) error {
 	}
 }
 
-func (i *initProcess) startAgent() error {
+func (i *initProcess) startAgent(flags ...string) error {
 	if i.agent != 0 {
 		return nil
 	}
@@ -270,7 +271,7 @@ func (i *initProcess) startAgent() error {
 		return err
 	}
 	defer log.Close()
-	p, err := os.StartProcess(i.argv[0], i.argv, &os.ProcAttr{
+	p, err := os.StartProcess(i.argv[0], slices.Concat(i.argv, flags), &os.ProcAttr{
 		Dir: "/", Env: os.Environ(), Files: []*os.File{nil, log, log},
 	})
 	if err != nil {
@@ -293,9 +294,16 @@ func agentLog() (*os.File, error) {
 func (i *initProcess) shutDown(words <-chan string) {
 	ctx, cancel := context.WithTimeout(context.Background(), stopTimeout)
 	defer cancel()
-	if i.agent != 0 {
+	ended := func() bool { return i.agent == 0 }
+	if !ended() {
 		_ = syscall.Kill(i.agent, syscall.SIGTERM)
-		i.reapUntil(ctx, words, func() bool { return i.agent == 0 })
+		i.reapUntil(ctx, words, ended)
+	}
+	if len(supervise.Recorded(component.RecordDir)) > 0 { // there was no agent just then, or it has died of something else
+		if err := i.startAgent("--stop"); err != nil {
+			i.log.Error("cannot start an agent to stop the components in order", "error", err)
+		}
+		i.reapUntil(ctx, words, ended)
 	}
 	_ = syscall.Kill(-1, syscall.SIGTERM) // all but us
 	rest, done := context.WithTimeout(ctx, 3*time.Second)

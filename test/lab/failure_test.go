@@ -12,6 +12,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -248,13 +249,23 @@ func TestQuorumGuard(t *testing.T) {
 	l.run(t, "lab", "stop", "cp1")
 }
 
-// TestRebootAndStop takes a server away cleanly and brings it back.
+// TestRebootAndStop takes a server away cleanly and brings it back, also one whose agent has died just then.
 func TestRebootAndStop(t *testing.T) {
 	l := threeServers(t)
 	l.run(t, "lab", "reboot", "cp1")
+	// Its init waits for 4 s or more before the agent after the seventh.
+	l.on(t, "cp2", "timeout", "100", "sh", "-c", `for agent in 1 2 3 4 5 6 7; do
+		until pid=$(pgrep -P 1 -f "kuorum [a]gent"); do sleep 0.05; done; kill -KILL $pid
+		while kill -0 $pid; do sleep 0.01; done
+	done`)
+	before := l.run(t, "logs", "cp2", "agent")
 	l.run(t, "lab", "stop", "cp2")
 	if m := l.machine(t, "cp2"); m.Power != "off" {
 		t.Errorf("cp2 is %s after a clean stop", m.Power)
+	}
+	inOrder := regexp.MustCompile(`(?s)stopped" component=kube-apiserver.*stopped" component=etcd.*stopped" component=endpoint`)
+	if said := strings.TrimPrefix(l.run(t, "logs", "cp2", "agent"), before); !inOrder.MatchString(said) {
+		t.Errorf("no agent has stopped the components in order:\n%s", said)
 	}
 	l.kubectl(t, "get", "nodes")
 	l.run(t, "lab", "start", "cp2")
