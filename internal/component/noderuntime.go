@@ -56,6 +56,15 @@ disabled_plugins = [
 [grpc]
   address = '%s'
 
+# A layer is on the disk before containerd notes that it has it: else a power
+# cut leaves an image of empty files, which is never pulled again.
+[plugins.'io.containerd.service.v1.diff-service']
+  sync_fs = true
+
+[plugins.'io.containerd.cri.v1.images']
+  # The transfer service would unpack without that.
+  use_local_image_pull = true
+
 [plugins.'io.containerd.cri.v1.images'.pinned_images]
   sandbox = '%s'
 
@@ -86,6 +95,9 @@ disabled_plugins = [
   SystemdCgroup = false
 `, ContainerdSocket, PauseImage, RegistriesDir, !m.LowerOOM, filepath.Join(m.Bundle, "bin"), plugins, m.bin("runc"))
 }
+
+// Synced is the flag of "ctr images import" with which an image outlives a power cut that comes right after (ADR 0056).
+const Synced = "--local"
 
 // RegistriesDir is where containerd, and whoever knows it, looks for what is said of registries.
 const RegistriesDir = "/etc/containerd/certs.d"

@@ -20,6 +20,7 @@ import (
 	reference "github.com/google/go-containerregistry/pkg/name"
 
 	"kuorum/internal/cluster"
+	"kuorum/internal/component"
 )
 
 // CheckImage reads an image archive to its end, and returns the names of its images. It
@@ -212,12 +213,16 @@ func (l *Lab) ImportImage(ctx context.Context, machine MachineStatus, file strin
 		return fmt.Errorf("cannot open the archive: %w", err)
 	}
 	defer f.Close()
+	archive, err := uncompressed(f) // ctr takes no other with component.Synced
+	if err != nil {
+		return fmt.Errorf("cannot read the archive: %w", err)
+	}
 	var talk strings.Builder
 	ctr := func(args ...string) error {
-		return machine.run(ctx, command{argv: append([]string{programPath, "ctr", "images"}, args...), stdin: f, stdout: io.Discard, stderr: &talk})
+		return machine.run(ctx, command{argv: append([]string{programPath, "ctr", "images"}, args...), stdin: archive, stdout: io.Discard, stderr: &talk})
 	}
 	// Pinned: kubelet would remove it when the disk is full for a moment, and it could not be pulled again.
-	err = ctr("import", "--label", "io.cri-containerd.pinned=pinned", "-")
+	err = ctr("import", component.Synced, "--label", "io.cri-containerd.pinned=pinned", "-")
 	for _, image := range images {
 		if full := FullImageName(image); err == nil && full != image { // OCI archives' names are kept as they are
 			err = ctr("tag", "--force", image, full)

@@ -115,7 +115,7 @@ func (a *Agent) importImage(ctx context.Context, archive string) error {
 	limited, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
 	ctr := filepath.Join(a.options.Bundle, "bin", "ctr")
-	out, err := exec.CommandContext(limited, ctr, "--address", component.ContainerdSocket, "--namespace", "k8s.io", "images", "import", archive).CombinedOutput()
+	out, err := exec.CommandContext(limited, ctr, "--address", component.ContainerdSocket, "--namespace", "k8s.io", "images", "import", component.Synced, archive).CombinedOutput()
 	if err != nil {
 		return fmt.Errorf("cannot import %s: %w: %s", filepath.Base(archive), err, bytes.TrimSpace(out))
 	}
