@@ -54,8 +54,12 @@ func (a *Agent) releaseLease(ctx context.Context, program string, e cluster.Lead
 	if !a.joined() {
 		return // the machine whose name and place this one takes may live still
 	}
-	limited, cancel := context.WithTimeout(ctx, time.Duration(e.LeaseDuration))
+	limited, cancel := context.WithCancel(ctx)
 	defer cancel()
+	go func() { // a lease runs out for those who have read it: after a cold start, from when there is an API
+		_ = a.supervisor.Wait(limited, "endpoint") // or it is over anyway
+		time.AfterFunc(time.Duration(e.LeaseDuration), cancel)
+	}()
 	why, err := lease.Release(limited, a.server.leases, e, lease.Death{Host: a.machine.Node.Name, At: died})
 	switch {
 	case err != nil && ctx.Err() == nil:

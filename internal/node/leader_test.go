@@ -12,6 +12,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/google/go-cmp/cmp"
@@ -30,11 +31,15 @@ type election struct {
 	at      time.Time
 	paths   []string
 	updates []string
+	opens   time.Time // it answers from then on
 }
 
 func (e *election) Get(_ context.Context, path string, into any) error {
 	e.mu.Lock()
 	defer e.mu.Unlock()
+	if time.Now().Before(e.opens) {
+		return errors.New("connection refused")
+	}
 	e.paths = append(e.paths, path)
 	return json.Unmarshal(fmt.Appendf(nil, `{"metadata":{"resourceVersion":"1"},"spec":{"holderIdentity":%q,"acquireTime":%q,"renewTime":%q}}`,
 		e.holder, e.at.Format(time.RFC3339Nano), e.at.Format(time.RFC3339Nano)), into)
@@ -88,6 +93,32 @@ func written(t *testing.T, a *Agent) (changes []history.Change) {
 	return changes
 }
 
+// beforeAnyAPI is the supervisor of a node whose balancer has not reached an API server yet.
+func beforeAnyAPI(t *testing.T) *supervise.Supervisor {
+	t.Helper()
+	s, err := supervise.New(t.TempDir(), slog.New(slog.DiscardHandler), []supervise.Process{{Name: "endpoint", Path: "/bin/true"}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return s
+}
+
+// TestLeaseIsReleasedAfterAColdStart: the server that has led is back an hour before the others.
+func TestLeaseIsReleasedAfterAColdStart(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		e := &election{holder: "cp1_x", at: time.Now().Add(-time.Minute), opens: time.Now().Add(time.Hour)}
+		var log bytes.Buffer
+		a := testAgent(&log)
+		a.machine.Node.Name, a.complete, a.book = "cp1", make(chan struct{}), testBook(t, "cp1")
+		a.server, a.supervisor = &server{leases: e}, beforeAnyAPI(t)
+		close(a.complete)
+		a.releaseLease(t.Context(), cluster.SchedulerName, cluster.DefaultElection(cluster.SchedulerName), time.Now())
+		if late := time.Since(e.opens); e.of() != "" || late > 2*time.Second {
+			t.Errorf("%v after the API came %q holds the lease: %s", late, e.of(), &log)
+		}
+	})
+}
+
 // TestMourn: the two programs that are elected are mourned, by the lease that
 // cluster.yaml names, and not before the node has joined.
 func TestMourn(t *testing.T) {
@@ -108,7 +139,7 @@ func TestMourn(t *testing.T) {
 			t.Errorf("%s is mourned on a node that is no server", p.Name)
 		}
 	}
-	a.server = &server{leases: e}
+	a.server, a.supervisor = &server{leases: e}, beforeAnyAPI(t)
 	processes := a.mourn(list())
 	if processes[0].Died != nil || processes[1].Died == nil || processes[2].Died == nil {
 		t.Fatal("the wrong processes are mourned")
