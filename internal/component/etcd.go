@@ -2,7 +2,9 @@ package component
 
 import (
 	"fmt"
+	"log/slog"
 	"net"
+	"net/netip"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -10,13 +12,15 @@ import (
 	"time"
 
 	"kuorum/internal/cluster"
+	"kuorum/internal/peerport"
 )
 
 // Where a node's own etcd member answers on this machine: its clients, and
 // whoever asks for /readyz and /metrics, which need no certificate.
 const (
 	EtcdClient  = "https://127.0.0.1:2379"
-	EtcdMetrics = "http://127.0.0.1:2381"
+	EtcdMetrics = "http://" + etcdMetrics
+	etcdMetrics = "127.0.0.1:2381"
 )
 
 // EtcdData is the data directory of a node's own member.
@@ -30,6 +34,12 @@ const (
 
 // PeerURL is where the member of a node is found by the others.
 func PeerURL(n cluster.Node) string { return httpsURL(n.Address, PortEtcdPeer) }
+
+// PeerPort is the port of PeerURL, for the node itself.
+func PeerPort(n cluster.Node, log *slog.Logger) peerport.Port {
+	own, _ := netip.ParseAddr(n.Address) // Validate has seen to it
+	return peerport.Port{Address: netip.AddrPortFrom(own, PortEtcdPeer), Metrics: etcdMetrics, Log: log}
+}
 
 // ClientURL is where the member of a node answers clients.
 func ClientURL(n cluster.Node) string { return httpsURL(n.Address, PortEtcdClient) }

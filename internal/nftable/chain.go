@@ -86,6 +86,12 @@ func Accept() Term { return verdict("accept", expr.Verdict{Kind: expr.VerdictAcc
 // Drop is the verdict that ends a packet's way.
 func Drop() Term { return verdict("drop", expr.Verdict{Kind: expr.VerdictDrop}) }
 
+// Reset is the verdict that answers a packet of TCP as if nobody listened.
+func Reset() Term {
+	const tcpReset = 1 // NFT_REJECT_TCP_RST
+	return Term{"reject with tcp reset", []header{transport(TCP)}, []expr.Any{&expr.Reject{Type: tcpReset}}}
+}
+
 // Return goes on after the Jump that has led to this chain.
 func Return() Term { return verdict("return", expr.Verdict{Kind: expr.VerdictReturn}) }
 

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/google/nftables"
 	"github.com/google/nftables/binaryutil"
@@ -23,6 +24,8 @@ type Set struct {
 	Key []Field
 	// Leads makes it a map, whose elements lead to chains.
 	Leads bool
+	// Timeout is when the kernel forgets an element, in whole milliseconds; 0: never.
+	Timeout time.Duration
 	// Comment is for people who list the table. It is cut to 120 letters, since nft takes 127.
 	Comment string
 }
@@ -39,12 +42,16 @@ func (x *Transaction) AddSet(name string, s Set) {
 	if s.Leads {
 		verb, declaration = "add map", declaration+" : verdict"
 	}
+	if s.Timeout > 0 {
+		declaration += fmt.Sprintf("; timeout %dms", s.Timeout.Milliseconds())
+	}
 	if comment != "" {
 		declaration += "; comment " + strconv.Quote(comment)
 	}
 	x.commands = append(x.commands, command{verb, name + " { type " + declaration + "; }", func(conn *nftables.Conn, t *nftables.Table) error {
 		return conn.AddSet(&nftables.Set{
 			Table: t, Name: name, KeyType: key, KeyByteOrder: binaryutil.BigEndian, IsMap: s.Leads, DataType: nftables.TypeVerdict, Comment: comment,
+			HasTimeout: s.Timeout > 0, Timeout: s.Timeout,
 			ID: 1, // all go by their names; without one the library counts in a variable that nothing guards
 		}, nil)
 	}})

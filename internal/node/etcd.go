@@ -205,7 +205,7 @@ func (a *Agent) claim(ctx context.Context) {
 // holdBack keeps the API server from starting on another cluster's data, etcd from
 // starting on older data than it had, and whoever may hold the virtual IP from starting
 // where the others do not know of it: it would hear nobody, and take the address. Of a removed node that still votes
-// it keeps nearly all.
+// it keeps nearly all. The peers of an etcd that starts are kept from waiting for it.
 func (a *Agent) holdBack(processes []supervise.Process) []supervise.Process {
 	for i := range processes {
 		switch p := &processes[i]; {
@@ -214,7 +214,7 @@ func (a *Agent) holdBack(processes []supervise.Process) []supervise.Process {
 		case p.Name == "kube-apiserver" && a.server != nil && a.server.external != nil:
 			p.May = func(context.Context) error { return a.server.external.known() }
 		case p.Name == "etcd" && a.member != nil && a.member.data != nil:
-			p.May = a.member.data.May
+			p.May, p.Starting = a.member.data.May, component.PeerPort(a.machine.Node, a.options.Log).Shut
 		case p.Name == "keepalived" && a.vip != nil:
 			p.May = a.known()
 		case p.Name == "endpoint" && a.server != nil && a.machine.Spec != nil && a.machine.Spec.ServersHoldVIP():

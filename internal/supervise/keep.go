@@ -47,7 +47,8 @@ func (s *Supervisor) keep(ctx context.Context, u *unit) {
 		}
 		began := time.Now()
 		c, _ := s.running(u)
-		if c != nil && !s.attend(ctx, u, c) {
+		goesOn := c == nil || s.attend(ctx, u, c)
+		if u.tellOver(); !goesOn {
 			return
 		}
 		if c != nil && c.asked.Load() {
@@ -87,8 +88,18 @@ func (s *Supervisor) ensure(ctx context.Context, u *unit) bool {
 	if old, _ = s.running(u); old != nil && !s.replace(ctx, u, old) {
 		return ctx.Err() == nil
 	}
+	if u.Starting != nil {
+		u.over = u.Starting(ctx)
+	}
 	s.start(u)
 	return true
+}
+
+func (u *unit) tellOver() {
+	if u.over != nil {
+		u.over()
+	}
+	u.over = nil
 }
 
 // outdate marks what goes with an outdated unit as outdated as well.

@@ -3,6 +3,7 @@ package supervise
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
 	"sync"
@@ -63,6 +64,26 @@ func TestDeathsAreTold(t *testing.T) {
 			t.Errorf("an end that was asked for was told as the death number %d", n)
 		}
 	})
+}
+
+func TestStartsAreTold(t *testing.T) {
+	f, told := &fakeSystem{}, make(chan string, 10)
+	starting := func(context.Context) func() {
+		told <- fmt.Sprint("starting after ", len(f.startTimes()))
+		return func() { told <- fmt.Sprint("over at ", time.Since(f.began)) }
+	}
+	inBubble(t, f, []Process{{Name: "a", Starting: starting}}, func(*testing.T, *Supervisor) {
+		pass(time.Minute)
+		f.last.die("signal: killed")
+		pass(time.Minute)
+	}, mustStop)
+	var got []string
+	for len(told) > 0 {
+		got = append(got, <-told)
+	}
+	if diff := cmp.Diff([]string{"starting after 0", "over at 1m0s", "starting after 1", "over at 2m0s"}, got); diff != "" {
+		t.Error(diff)
+	}
 }
 
 func TestKill(t *testing.T) {

@@ -59,6 +59,9 @@ type Process struct {
 	// must not start yet. It must end soon after its context. One that runs already is
 	// left alone. A nil May means that it always may.
 	May func(context.Context) error
+	// Starting is called right before each start, which waits for it. What it returns is called once, before the
+	// next: when that process has ended or could not start, or when Run returns. May be nil.
+	Starting func(context.Context) (over func())
 	// Ready is a live probe: nil when the process does its work now, else
 	// why not. It must return soon after its context is done; it gets 2 s and
 	// may run several times at once. A nil Ready means: ready while it runs.
@@ -137,7 +140,8 @@ type unit struct {
 	wasReady chan struct{} // closed when it was ready for the first time
 	// adopted: its present version ran already, so what it needs has been ready, if before our time. It is keep's.
 	adopted bool
-	missed  bool // it ran in this boot, and was dead when it was to be adopted
+	missed  bool   // it ran in this boot, and was dead when it was to be adopted
+	over    func() // what Starting has returned, until it is called. It is keep's.
 
 	// Guarded by Supervisor.mu.
 	state  State
