@@ -69,6 +69,9 @@ func (v *view) absence(m member) string {
 		if oldData(r) != nil {
 			return "does not start etcd: its data is older than what it had"
 		}
+		if differs(r) {
+			return "does not start etcd: a member that runs has other data, and either may be damaged"
+		}
 		return "runs no etcd that answers: " + etcdError(r)
 	case faultReplaced, faultNotMember:
 		if v.best == nil {

@@ -47,6 +47,27 @@ func NothingToLose(spec *cluster.Spec, reports []cluster.NodeReport, name string
 	})
 }
 
+// Outvoted tells whether the member of that node should end for a while: it has no leader, and others that would be a
+// quorum do not start, since they differ from a member that runs (ADR 0057).
+func Outvoted(spec *cluster.Spec, reports []cluster.NodeReport, name string) bool {
+	v := newView(spec, believed(spec, reports), time.Time{})
+	own := v.report(name)
+	if !answered(own) || own.Status.Etcd == nil || own.Status.Etcd.Leader != "" || differs(own) {
+		return false
+	}
+	against := 0
+	for _, m := range v.missing() {
+		if differs(v.report(m.node)) {
+			against++
+		}
+	}
+	return against >= cluster.Quorum(len(v.voters()))
+}
+
+func differs(r cluster.NodeReport) bool {
+	return answered(r) && r.Status.Etcd != nil && r.Status.Etcd.Differs
+}
+
 // etcdTurn is Turn for a node whose member is to start again; the leader's is
 // the last.
 func (v *view) etcdTurn(name string) (waitsFor string) {

@@ -104,3 +104,35 @@ func TestNothingToLose(t *testing.T) {
 		}
 	}
 }
+
+// TestOutvoted: cp1 runs, and some of the others have ended since they differ from a member that does.
+func TestOutvoted(t *testing.T) {
+	for name, test := range map[string]struct {
+		servers int
+		differ  []string
+		change  func(w *world)
+		want    bool
+	}{
+		"two of three":                  {3, []string{"cp2", "cp3"}, func(w *world) { w.follow("", 5, "cp1") }, true},
+		"it has never answered":         {3, []string{"cp2", "cp3"}, func(w *world) { w.silence("cp1") }, true},
+		"three of five":                 {5, []string{"cp3", "cp4", "cp5"}, func(w *world) { w.silence("cp1", "cp2") }, true},
+		"one against one":               {3, []string{"cp2"}, func(w *world) { w.silence("cp1"); w.lose("cp3") }, false},
+		"the third ends of other cause": {3, []string{"cp2"}, func(w *world) { w.silence("cp1", "cp3") }, false},
+		"it has ended so itself":        {3, []string{"cp1", "cp2", "cp3"}, func(*world) {}, false},
+		"it has a leader":               {3, []string{"cp2", "cp3"}, func(*world) {}, false},
+		"a worker lies": {3, []string{"cp2"}, func(w *world) {
+			w.silence("cp1", "cp3")
+			w.node("w1").Etcd = w.etcd("cp2")
+		}, false},
+	} {
+		w := wellWorld(t, test.servers, 1)
+		w.silence(test.differ...)
+		for _, node := range test.differ {
+			w.etcd(node).Differs = true
+		}
+		test.change(w)
+		if got := Outvoted(w.spec, w.reports, "cp1"); got != test.want {
+			t.Errorf("%s: %v", name, got)
+		}
+	}
+}

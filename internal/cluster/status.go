@@ -60,7 +60,7 @@ type ComponentStatus struct {
 // EtcdStatus is one etcd member as it sees itself and the others. A member
 // without a quorum answers all of it as well: nothing here needs consensus.
 type EtcdStatus struct {
-	Error   string `json:"error,omitempty"`   // why the member does not answer; all else but Old is empty then
+	Error   string `json:"error,omitempty"`   // why the member does not answer; all else but Old and Differs is empty then
 	ID      string `json:"id"`                // hexadecimal, as etcdctl prints it
 	Cluster string `json:"cluster,omitempty"` // its cluster's ID
 	Learner bool   `json:"learner"`
@@ -87,6 +87,8 @@ type EtcdStatus struct {
 	ElectionTimeout Duration `json:"electionTimeout"`
 	// Old is why the node does not start it; nil: it does.
 	Old *OldData `json:"old,omitempty"`
+	// Differs tells that it has ended at its start, since a member that runs has other data. Either may be the damaged one.
+	Differs bool `json:"differs,omitempty"`
 }
 
 // OldData tells that a member's data directory is an older copy of what it was.

@@ -1,11 +1,14 @@
 package etcd
 
 import (
+	"bytes"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
 	"fmt"
+	"io"
+	"os"
 	"strings"
 	"time"
 
@@ -143,4 +146,19 @@ func lines(answers []answer) string {
 		all = append(all, fmt.Sprintf("%s: %s", a.member.endpoint, a.lacks()))
 	}
 	return strings.Join(all, "\n")
+}
+
+// Differs tells whether the last words in a member's log are that it has failed its initial corruption check: it says so nowhere
+// else. A log that cannot be read has none.
+func Differs(log string) bool {
+	const longestLine = 4 << 10 // with a stack trace
+	f, err := os.Open(log)
+	if err != nil {
+		return false
+	}
+	defer f.Close()
+	_, _ = f.Seek(-longestLine, io.SeekEnd) // a shorter one is read from its start
+	end, _ := io.ReadAll(io.LimitReader(f, longestLine))
+	end = bytes.TrimSpace(end)
+	return bytes.Contains(end[bytes.LastIndexByte(end, '\n')+1:], []byte("found data inconsistency with peers"))
 }

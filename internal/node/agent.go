@@ -347,7 +347,7 @@ func (a *Agent) work(group *errgroup.Group, ctx context.Context) { //nolint:revi
 	}
 	background(group, ctx, a.followSpec, a.finishJoin, a.renewCertificates, a.followMoves, a.takeTurns, a.keepHistory)
 	if a.member != nil {
-		background(group, ctx, a.member.metrics.Run, a.keepMarks, a.shedLead, a.answerSoon)
+		background(group, ctx, a.member.metrics.Run, a.keepMarks, a.shedLead, a.standAside, a.answerSoon)
 	}
 	if a.vip != nil {
 		background(group, ctx, a.vip.Run)
@@ -386,10 +386,8 @@ func (a *Agent) retry(ctx context.Context, what string, do func(context.Context)
 			last = text
 			a.options.Log.Warn("will try again", "step", what, "error", text)
 		}
-		select {
-		case <-ctx.Done():
+		if !pause(ctx, wait) {
 			return
-		case <-time.After(wait):
 		}
 	}
 }

@@ -56,6 +56,7 @@ func (m *member) status(ctx context.Context) *cluster.EtcdStatus {
 	status.Heartbeat, status.ElectionTimeout = m.timers.Heartbeat, m.timers.ElectionTimeout
 	if m.data != nil {
 		status.Old = m.data.Old()
+		status.Differs = status.Error != "" && etcd.Differs(filepath.Join(component.LogDir, "etcd.log"))
 	}
 	if status.Error == "" {
 		status.FsyncP99, status.PeerRTT = cluster.Duration(recent.FsyncP99), cluster.Duration(recent.Furthest(status.Members))

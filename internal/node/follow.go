@@ -74,10 +74,8 @@ func (a *Agent) watchSpec(ctx context.Context) {
 				a.options.Log.Debug("cannot follow cluster.yaml in etcd", "error", err)
 			}
 		}
-		select {
-		case <-ctx.Done():
+		if !pause(ctx, watchAgain) {
 			return
-		case <-time.After(watchAgain):
 		}
 	}
 }

@@ -13,6 +13,7 @@ import (
 	"sync"
 	"time"
 
+	"kuorum/internal/advise"
 	"kuorum/internal/cluster"
 	"kuorum/internal/component"
 	"kuorum/internal/endpoint"
@@ -213,6 +214,40 @@ func (a *Agent) shedLead(ctx context.Context) {
 		},
 	}
 	w.Run(ctx)
+}
+
+const (
+	outvotedEvery = 5 * time.Second
+	// asideFor is what the others get to start, after their longest pause, and to elect.
+	asideFor = time.Minute
+)
+
+// standAside ends this node's member while it keeps a quorum from starting. Who starts compares its data with those that run, and
+// takes itself for the damaged one: so it is this one's turn to, when the others have a leader.
+func (a *Agent) standAside(ctx context.Context) {
+	reports := func() []cluster.NodeReport { return a.agents.Reports(ctx, a.spec.Load().EtcdNodes()) }
+	led := func(r cluster.NodeReport) bool {
+		return r.Status != nil && r.Status.Etcd != nil && r.Status.Etcd.Leader != ""
+	}
+	for pause(ctx, outvotedEvery) {
+		limited, cancel := context.WithTimeout(ctx, probeTime)
+		leader := etcd.Newest(a.member.etcd.Statuses(limited)).Leader // who has one need not ask the others
+		if cancel(); leader != "" || !advise.Outvoted(a.spec.Load(), reports(), a.machine.Node.Name) {
+			continue
+		}
+		a.options.Log.Warn("most members of etcd have other data than those that run: this one ends, and starts after them")
+		err := a.supervisor.Restart(ctx, "etcd", func(ctx context.Context) error {
+			for end := time.Now().Add(asideFor); pause(ctx, time.Second); {
+				if time.Now().After(end) || slices.ContainsFunc(reports(), led) {
+					break
+				}
+			}
+			return nil
+		})
+		if err != nil {
+			a.options.Log.Warn("this member of etcd does not stand aside", "error", err)
+		}
+	}
 }
 
 // yieldEtcd gives the lead of etcd, if it is here, to a voter at one of these addresses; why is written down, and logged at that level.

@@ -329,12 +329,7 @@ func (a *Agent) applyObjects(ctx context.Context) error {
 // maintain is retry, and then does it again each minute until ctx ends.
 func (a *Agent) maintain(ctx context.Context, what string, do func(context.Context) error) {
 	a.retry(ctx, what, do)
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-time.After(time.Minute):
-		}
+	for pause(ctx, time.Minute) {
 		if do(ctx) != nil { // retry would log each success
 			a.retry(ctx, what, do)
 		}

@@ -110,6 +110,7 @@ func TestFlippedByte(t *testing.T) {
 	l := threeServers(t)
 	t.Run("database", func(t *testing.T) { l.flippedByte(t, "flip-this-byte-", "snap/db") })
 	t.Run("log", func(t *testing.T) { l.flippedByte(t, "turn-this-byte-", "wal/*.wal") })
+	t.Run("database of the first after a power cut", func(t *testing.T) { l.flippedByte(t, "tilt-this-byte-", "snap/db", "cp1", "cp2") })
 	t.Run("database in use", l.flippedWhileItRuns)
 }
 
@@ -144,15 +145,24 @@ func (l *lab) flippedWhileItRuns(t *testing.T) {
 	l.awaitWell(t, 3)
 }
 
-func (l *lab) flippedByte(t *testing.T, word, files string) {
+// flippedByte damages those files of cp3 while it is off. The servers in later are off too, until its etcd runs.
+func (l *lab) flippedByte(t *testing.T, word, files string, later ...string) {
 	marker := strings.Repeat(word, 40)
 	l.kubectl(t, "create", "configmap", "marker", "--from-literal=text="+marker)
 	defer l.kubectl(t, "delete", "configmap", "marker")
-	l.run(t, "lab", "stop", "cp3")
+	stop := []string{"lab", "stop"}
+	if len(later) > 0 {
+		l.onceWell(t, "leader", "move", "etcd", "cp3") // a member is not compared with one that is behind it
+		stop = append(stop, "--power", "--force-quorum-loss")
+	}
+	for _, name := range append(later, "cp3") {
+		l.run(t, append(stop, name)...)
+	}
 	if !flip(t, filepath.Join(tests.dir, "labs", l.name, "machines/cp3/var/lib/kuorum/etcd/member", files), marker) {
 		t.Fatalf("the marker is in none of %s", files)
 	}
 	l.run(t, "lab", "start", "--wait=false", "cp3")
+	l.startAfter(t, "cp3", later)
 	eventually(t, time.Minute, func() error {
 		for _, f := range l.status(t).Findings {
 			if f.Node == "cp3" && (f.Code == "component-crash-loop" || f.Code == "etcd-corrupt") {
@@ -173,6 +183,23 @@ func (l *lab) flippedByte(t *testing.T, word, files string) {
 	text := l.on(t, "cp3", "kuorum", "etcdctl", "get", "/registry/configmaps/default/marker", "--consistency=s") // of its own member
 	if !strings.Contains(text, marker) {
 		t.Error("the new member does not have what the others have")
+	}
+}
+
+// startAfter switches servers on when the etcd of first serves its peers, and waits until they are ready.
+func (l *lab) startAfter(t *testing.T, first string, later []string) {
+	t.Helper()
+	for _, name := range later {
+		l.on(t, first, "curl", "-sS", "--retry", "30", "--retry-delay", "1", "--retry-connrefused", "-o", "/dev/null", "http://127.0.0.1:2381/metrics")
+		l.run(t, "lab", "start", "--wait=false", name)
+	}
+	for _, name := range later {
+		patiently(t, 90*time.Second, func() error {
+			if m := l.answering(t, name); !m.Agent.Ready {
+				return fmt.Errorf("%s is not ready: %+v", name, m.Agent.Components)
+			}
+			return nil
+		})
 	}
 }
 
