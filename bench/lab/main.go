@@ -1,11 +1,12 @@
 // Command lab measures labs on this machine, as root, with what `make build`
-// left in bin: how long `kuorum up` takes, step by step, what an idle lab uses,
+// left in bin: how long `kuorum up` takes, step by step, also after a power cut, what an idle lab uses,
 // how long a server takes to join or be replaced, how long `kuorum status`
 // takes, how much its etcd writes beside a bare one, how soon pods start, how much they
 // send each other, and what it takes for a failure on a busy machine. It prints the rows
 // of docs/benchmarks.md.
 //
 //	go run ./bench/lab up   [-n 5] [-servers 3]
+//	go run ./bench/lab cold [-n 5] [-servers 3]
 //	go run ./bench/lab idle [-settle 5m] [-for 60s] [-servers 3]
 //	go run ./bench/lab change [-n 5] [-servers 3]
 //	go run ./bench/lab status [-n 5]
@@ -44,6 +45,15 @@ type bench struct {
 	hierarchies []host.Hierarchy
 }
 
+func newBench(servers int) (bench, error) {
+	hierarchies, err := host.MountedHierarchies()
+	if err != nil {
+		return bench{}, err
+	}
+	group := host.NewCgroup(hierarchies, lab.Store{Root: "/var/lib/kuorum"}.CgroupPath("bench"))
+	return bench{name: "bench", servers: servers, group: group, hierarchies: hierarchies}, nil
+}
+
 func main() {
 	if err := run(os.Args[1:]); err != nil {
 		fmt.Fprintln(os.Stderr, "bench:", err)
@@ -53,7 +63,7 @@ func main() {
 
 func run(args []string) error {
 	if len(args) == 0 {
-		return fmt.Errorf("usage: up, idle, change, status, write, pods, overlay or calm")
+		return fmt.Errorf("usage: up, cold, idle, change, status, write, pods, overlay or calm")
 	}
 	switch args[0] { // measurements call this program so, also on machines of the lab
 	case "load":
@@ -76,15 +86,16 @@ func run(args []string) error {
 	if *n < 1 || *rate < 1 {
 		return fmt.Errorf("-n and -rate must be 1 or more")
 	}
-	hierarchies, err := host.MountedHierarchies()
+	b, err := newBench(*servers)
 	if err != nil {
 		return err
 	}
-	b := bench{name: "bench", servers: *servers, group: host.NewCgroup(hierarchies, lab.Store{Root: "/var/lib/kuorum"}.CgroupPath("bench")), hierarchies: hierarchies}
-	defer func() { _, _ = b.kuorum("down", b.name) }()
+	defer func() { _ = b.remove() }()
 	switch args[0] {
 	case "up":
-		return b.up(*n)
+		return b.up(*n, b.remove)
+	case "cold":
+		return b.cold(*n)
 	case "idle":
 		return b.idle(*settle, *length)
 	case "change":
@@ -118,8 +129,35 @@ func (b bench) start() (string, error) {
 	return b.kuorum("up", b.name, "--servers", strconv.Itoa(b.servers), "--no-kubeconfig")
 }
 
-// up brings the lab up and down n times.
-func (b bench) up(n int) error {
+func (b bench) remove() error {
+	_, err := b.kuorum("down", b.name)
+	return err
+}
+
+// blackOut cuts the power of all servers.
+func (b bench) blackOut() error {
+	for i := range b.servers {
+		if _, err := b.kuorum("-c", b.name, "lab", "stop", "--power", "--force-quorum-loss", fmt.Sprint("cp", i+1)); err != nil {
+			return err
+		}
+	}
+	_, err := b.kuorum("down", b.name, "--keep") // its CPU counts anew then
+	return err
+}
+
+// cold is up for a lab whose servers have lost their power, and get it back together.
+func (b bench) cold(n int) error {
+	if _, err := b.start(); err != nil {
+		return err
+	}
+	if err := b.blackOut(); err != nil {
+		return err
+	}
+	return b.up(n, b.blackOut)
+}
+
+// up brings the lab up n times, and down in that way.
+func (b bench) up(n int, down func() error) error {
 	figures := map[string][]float64{}
 	stepLine := regexp.MustCompile(`^\S+ (.*) \(([0-9.]+)s\)$`)
 	for range n {
@@ -140,7 +178,7 @@ func (b bench) up(n int) error {
 				figures["step: "+m[1]] = append(figures["step: "+m[1]], seconds)
 			}
 		}
-		if _, err := b.kuorum("down", b.name); err != nil {
+		if err := down(); err != nil {
 			return err
 		}
 	}
