@@ -28,7 +28,9 @@ try sh -c "! grep -v '^fsync ' /tmp/doctor | grep '^[a-z-]*  *failed'" # the dis
 try kuorum up vm --servers 1 --timeout 10m
 try is "the mode of a machine's root directory" "$(kuorum lab console cp1 -- stat -c %a /)" 755
 try kuorum lab console cp1 -- grep -w cp1 /etc/hosts
-try sh -c "! kuorum logs cp1 agent | grep 'may wait for it'" # this kernel takes the rules of peerport
+kuorum logs cp1 agent >/tmp/agent
+try grep -q 'started" component=etcd' /tmp/agent
+try sh -c "! grep 'may wait for it' /tmp/agent" # this kernel takes the rules of peerport
 try kuorum image import /usr/local/bin/hello.tar
 try kuorum kubectl apply -f - <<'POD'
 apiVersion: v1
