@@ -12,11 +12,13 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"kuorum/internal/testnet"
 )
 
-// That each term is what its words mean to nft is for netpolicy's TestRealChange, which has rules of all kinds.
+// That each term is what its words mean to nft is for netpolicy's TestRealChange, which has rules of all kinds
+// but those of TestRealResetAndTimeout.
 
 func TestMain(m *testing.M) { os.Exit(testnet.Main(m, nil)) }
 
@@ -162,5 +164,18 @@ func TestRealList(t *testing.T) {
 	}
 	if want := n.Run("nft", "list", "tables"); strings.TrimSpace(got.String()) != strings.TrimSpace(want) || err != nil {
 		t.Errorf("there are\n%swant\n%s\n%v", &got, want, err)
+	}
+}
+
+func TestRealResetAndTimeout(t *testing.T) {
+	x, key := friends("friends"), []Field{IPv4.Destination(), TCP.Port()}
+	x.AddSet("shut", Set{Key: key, Timeout: 2 * time.Second})
+	x.AddRule("in", In("shut", key...), Reset())
+	n := testnet.New(t).Namespace
+	commit(t, n, x)
+	byNetlink := n.Run("nft", "list", "ruleset")
+	n.Run("nft", x.String())
+	if byWords := n.Run("nft", "list", "ruleset"); byNetlink != byWords {
+		t.Errorf("by netlink the kernel has\n%s\nand by nft\n%s", byNetlink, byWords)
 	}
 }
