@@ -134,5 +134,8 @@ func TestOutvoted(t *testing.T) {
 		if got := Outvoted(w.spec, w.reports, "cp1"); got != test.want {
 			t.Errorf("%s: %v", name, got)
 		}
+		if first := w.review().Findings[0]; test.want && !strings.Contains(first.Why, "cp3 does not start etcd: a member that runs has other data") {
+			t.Errorf("%s: the status begins with %+v", name, first)
+		}
 	}
 }
