@@ -16,6 +16,7 @@ import (
 
 	"kuorum/internal/cluster"
 	"kuorum/internal/kubeapi"
+	"kuorum/internal/pause"
 	"kuorum/internal/pki"
 	"kuorum/internal/testnet"
 )
@@ -98,7 +99,7 @@ func TestRealAPI(t *testing.T) {
 	api := realAPI(t)
 	until := func(what string, done func() bool) {
 		t.Helper()
-		for begin := time.Now(); !done(); pause(t.Context(), 50*time.Millisecond) {
+		for begin := time.Now(); !done(); pause.For(t.Context(), 50*time.Millisecond) {
 			if time.Since(begin) > 30*time.Second {
 				t.Fatalf("after 30 s there is still not %s", what)
 			}

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"kuorum/internal/kubeapi"
+	"kuorum/internal/pause"
 )
 
 const (
@@ -83,7 +84,7 @@ func (w *world) reply(ctx context.Context, url string) bool {
 		a = w.replies[strings.TrimSuffix(strings.TrimPrefix(url, "http://192.0.2."), ":32000/healthz")]
 	})
 	if a == isDead {
-		pause(ctx, look)
+		pause.For(ctx, look)
 	}
 	return a == hasPod
 }
@@ -125,7 +126,7 @@ func (w *world) sentTo() string {
 
 func (w *world) expect(t *testing.T, after time.Duration, nodes, when string) {
 	t.Helper()
-	pause(t.Context(), after)
+	pause.For(t.Context(), after)
 	synctest.Wait()
 	if got := w.sentTo(); got != nodes {
 		t.Fatalf("%v after %s packets go to %q, want %q", after, when, got, nodes)

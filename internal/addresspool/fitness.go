@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"kuorum/internal/pause"
 	"kuorum/internal/vrrp"
 )
 
@@ -87,7 +88,7 @@ func (c *checkups) judge(now time.Time, s sight) fitness {
 // watch tells each change of a node that is unfit at first, until ctx ends.
 func watch(ctx context.Context, see func() sight, tell func(fitness)) {
 	var c checkups
-	for was := unfit; ; pause(ctx, look) {
+	for was := unfit; ; pause.For(ctx, look) {
 		s := see()
 		if ctx.Err() != nil {
 			return

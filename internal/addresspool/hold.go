@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"kuorum/internal/host"
+	"kuorum/internal/pause"
 	"kuorum/internal/vrrp"
 )
 
@@ -78,7 +79,7 @@ func (p Place) router() vrrp.Config {
 // Hold has this node hold the addresses in its turn until ctx ends, and gives them up then. From api it hears which Services
 // want their packets at the nodes of their pods. What fails is logged once, and tried again.
 func (p Place) Hold(ctx context.Context, api Follower, repeaters vrrp.Repeaters, log *slog.Logger) {
-	for told := ""; ctx.Err() == nil; pause(ctx, look) {
+	for told := ""; ctx.Err() == nil; pause.For(ctx, look) {
 		if err := p.takePart(ctx, api, repeaters, log); err != nil && err.Error() != told {
 			told = err.Error()
 			log.ErrorContext(ctx, "cannot hold the addresses of Services in turn, will try again", "error", err)
@@ -143,7 +144,7 @@ func (p Place) standAs(f fitness, runner *vrrp.Runner) {
 // keepGuard loads the guard again and again until ctx ends.
 func keepGuard(ctx context.Context, log *slog.Logger, load func(context.Context) error) {
 	for failed := false; ; {
-		pause(ctx, guardEvery)
+		pause.For(ctx, guardEvery)
 		if ctx.Err() != nil {
 			return
 		}

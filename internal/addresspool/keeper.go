@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"kuorum/internal/kubeapi"
+	"kuorum/internal/pause"
 )
 
 const (
@@ -63,7 +64,7 @@ func (k Keeper) Run(ctx context.Context) {
 			return
 		case <-wake:
 		}
-		pause(ctx, gather)
+		pause.For(ctx, gather)
 		if time.Since(since) >= regularly { // Events are forgotten
 			said, since = map[string]string{}, time.Now()
 		}
@@ -85,13 +86,6 @@ func poke(wake chan<- struct{}) {
 	select {
 	case wake <- struct{}{}:
 	default: // it is awake
-	}
-}
-
-func pause(ctx context.Context, d time.Duration) {
-	select {
-	case <-ctx.Done():
-	case <-time.After(d):
 	}
 }
 

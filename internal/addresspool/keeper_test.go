@@ -22,6 +22,7 @@ import (
 	"k8s.io/apimachinery/pkg/types"
 
 	"kuorum/internal/kubeapi"
+	"kuorum/internal/pause"
 )
 
 // store is an API with objects in Kubernetes' own types, that keeps resource versions as upstream does.
@@ -45,11 +46,11 @@ func newStore(t *testing.T) *store {
 
 // visit is a request: it has its effect in between.
 func (s *store) visit(ctx context.Context, do func() error) error {
-	pause(ctx, s.slow())
+	pause.For(ctx, s.slow())
 	s.mu.Lock()
 	err := do()
 	s.mu.Unlock()
-	pause(ctx, s.slow())
+	pause.For(ctx, s.slow())
 	return err
 }
 
@@ -263,9 +264,9 @@ func TestServicesGetAddresses(t *testing.T) {
 		s.author("inside", func(svc *corev1.Service) { svc.Spec.Type = corev1.ServiceTypeClusterIP })
 		s.author("theirs", func(svc *corev1.Service) { svc.Spec.LoadBalancerClass = new("example.com/other") })
 		s.author("first", nil)
-		pause(t.Context(), time.Second)
+		pause.For(t.Context(), time.Second)
 		s.author("second", nil)
-		pause(t.Context(), time.Second)
+		pause.For(t.Context(), time.Second)
 		if diff := cmp.Diff(map[string]string{"first": "192.0.2.1"}, s.told()); diff != "" {
 			t.Errorf("(-want +got):\n%s", diff)
 		}
@@ -273,7 +274,7 @@ func TestServicesGetAddresses(t *testing.T) {
 			t.Errorf("events: %v", s.events)
 		}
 		s.remove("first")
-		pause(t.Context(), time.Second)
+		pause.For(t.Context(), time.Second)
 		if diff := cmp.Diff(map[string]string{"second": "192.0.2.1"}, s.told()); diff != "" {
 			t.Errorf("after the first has gone (-want +got):\n%s", diff)
 		}
@@ -292,13 +293,13 @@ func TestRefusedServicesAreNotWaitedFor(t *testing.T) {
 		for i := range 1000 {
 			s.author(fmt.Sprintf("a%d", i), func(svc *corev1.Service) { svc.Spec.LoadBalancerIP = "203.0.113.1" })
 		}
-		pause(t.Context(), 100*time.Millisecond)
+		pause.For(t.Context(), 100*time.Millisecond)
 		s.author("z", nil)
-		pause(t.Context(), 100*time.Millisecond)
+		pause.For(t.Context(), 100*time.Millisecond)
 		if diff := cmp.Diff(map[string]string{"z": "192.0.2.1"}, s.told()); diff != "" {
 			t.Errorf("(-want +told):\n%s", diff)
 		}
-		pause(t.Context(), 10*time.Second)
+		pause.For(t.Context(), 10*time.Second)
 		if len(s.events) != 1000 {
 			t.Errorf("%d of 1000 are told why", len(s.events))
 		}
@@ -333,9 +334,9 @@ func TestServersGiveNoAddressTwice(t *testing.T) {
 				default:
 					s.author(name, func(svc *corev1.Service) { svc.Spec.LoadBalancerIP = "" })
 				}
-				pause(t.Context(), time.Duration(random(150))*time.Millisecond)
+				pause.For(t.Context(), time.Duration(random(150))*time.Millisecond)
 			}
-			pause(t.Context(), time.Minute)
+			pause.For(t.Context(), time.Minute)
 			told, want := s.told(), map[string]string{}
 			for address, owner := range s.ledger.Data {
 				want[strings.Split(owner, "/")[1]] = address

@@ -20,6 +20,7 @@ import (
 	"testing"
 	"time"
 
+	"kuorum/internal/pause"
 	"kuorum/internal/testnet"
 )
 
@@ -216,7 +217,7 @@ func (s *site) answers(limit time.Duration, when string) {
 		if time.Since(begin) > limit+5*time.Second {
 			s.t.Fatalf("%s: %s, and the addresses are at %v", when, said, s.holders())
 		}
-		pause(s.t.Context(), 20*time.Millisecond)
+		pause.For(s.t.Context(), 20*time.Millisecond)
 	}
 	took := time.Since(begin)
 	s.t.Logf("%s: the Service answers after %v", when, took.Round(time.Millisecond))
@@ -228,7 +229,7 @@ func (s *site) answers(limit time.Duration, when string) {
 // holder waits until one node alone has the addresses.
 func (s *site) holder() int {
 	s.t.Helper()
-	for begin := time.Now(); ; pause(s.t.Context(), 20*time.Millisecond) {
+	for begin := time.Now(); ; pause.For(s.t.Context(), 20*time.Millisecond) {
 		now := s.holders()
 		if len(now) == 1 {
 			return now[0]
@@ -282,7 +283,7 @@ func TestRealHolderWithoutRules(t *testing.T) {
 	s.join(sw.Machine("without", "10.77.0.11/24"), Place{Own: netip.MustParseAddr("10.77.0.11"), Priority: 200, Health: nowhere, API: nowhere})
 	s.holder()
 	s.join(sw.Machine("with", "10.77.0.12/24"), Place{Own: netip.MustParseAddr("10.77.0.12"), Priority: 101, API: nowhere})
-	for begin := time.Now(); s.holder() == 0; pause(t.Context(), 20*time.Millisecond) {
+	for begin := time.Now(); s.holder() == 0; pause.For(t.Context(), 20*time.Millisecond) {
 		if time.Since(begin) > 15*time.Second {
 			t.Fatal("the node without rules keeps the addresses")
 		}
@@ -318,7 +319,7 @@ func TestRealClientsStayWithTheAPI(t *testing.T) {
 func (s *site) turnsTo(m *testnet.Machine, within time.Duration) bool {
 	s.t.Helper()
 	hardware := strings.Fields(m.Run("ip", "-brief", "link", "show", "dev", testnet.Link))[2]
-	for begin := time.Now(); time.Since(begin) < within; pause(s.t.Context(), 100*time.Millisecond) {
+	for begin := time.Now(); time.Since(begin) < within; pause.For(s.t.Context(), 100*time.Millisecond) {
 		if strings.Contains(s.client.Run("ip", "neighbour", "show", s.all[0].String()), hardware) {
 			return true
 		}

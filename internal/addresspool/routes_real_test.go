@@ -20,6 +20,7 @@ import (
 
 	"kuorum/internal/host"
 	"kuorum/internal/kubeapi"
+	"kuorum/internal/pause"
 	"kuorum/internal/testnet"
 )
 
@@ -121,7 +122,7 @@ func (s *site) connect(client *os.File, network, line string) (map[int][]net.Con
 // reaches waits until connect reaches those nodes and no others.
 func (s *site) reaches(client *os.File, network, line string, nodes []int, when string) map[int][]net.Conn {
 	s.t.Helper()
-	for begin := time.Now(); ; pause(s.t.Context(), 50*time.Millisecond) {
+	for begin := time.Now(); ; pause.For(s.t.Context(), 50*time.Millisecond) {
 		conns, err := s.connect(client, network, line)
 		got := slices.Sorted(maps.Keys(conns))
 		if slices.Equal(got, nodes) {
@@ -189,7 +190,7 @@ func TestRealLocalService(t *testing.T) {
 	s.nodes[holder].Run("nft", "delete table ip "+routesTable)
 	before := s.reaches(client, "tcp", "hello", all, "when the rules were removed")
 	for _, m := range s.nodes { // the others hear of changes later
-		for begin := time.Now(); strings.Count(m.Run("nft", "list chain ip "+routesTable+" share"), "frag-needed") != 2; pause(t.Context(), 100*time.Millisecond) {
+		for begin := time.Now(); strings.Count(m.Run("nft", "list chain ip "+routesTable+" share"), "frag-needed") != 2; pause.For(t.Context(), 100*time.Millisecond) {
 			if time.Since(begin) > 2*standby*checkEvery {
 				t.Fatal("a node without the addresses does not know of both others")
 			}

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"kuorum/internal/cluster"
+	"kuorum/internal/pause"
 )
 
 // Agents tell how it is at one moment. Between a leader's end and the next one's
@@ -34,10 +35,8 @@ func Settled(ctx context.Context, look func(context.Context) ([]cluster.Voter, e
 		if err != nil || over {
 			return voters, err
 		}
-		select {
-		case <-ctx.Done():
+		if !pause.For(ctx, settleEvery) {
 			return voters, context.Cause(ctx)
-		case <-time.After(settleEvery):
 		}
 	}
 }

@@ -16,6 +16,7 @@ import (
 	"kuorum/internal/cluster"
 	"kuorum/internal/endpoint"
 	"kuorum/internal/kubeapi"
+	"kuorum/internal/pause"
 )
 
 // Path of the agents' API answers GET with this server's View; to any node and
@@ -140,7 +141,7 @@ func (k *Keeper) watch(ctx context.Context, news chan map[string]bool) {
 		switch {
 		case err != nil:
 			since = 0
-			pause(ctx, again)
+			pause.For(ctx, again)
 		case states.Version != since:
 			since = states.Version
 			select {
@@ -149,13 +150,6 @@ func (k *Keeper) watch(ctx context.Context, news chan map[string]bool) {
 			}
 			news <- healthy(states)
 		}
-	}
-}
-
-func pause(ctx context.Context, d time.Duration) {
-	select {
-	case <-ctx.Done():
-	case <-time.After(d):
 	}
 }
 

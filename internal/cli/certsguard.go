@@ -11,6 +11,7 @@ import (
 	"kuorum/internal/cluster"
 	"kuorum/internal/keyring"
 	"kuorum/internal/membership"
+	"kuorum/internal/pause"
 	"kuorum/internal/relocation"
 )
 
@@ -48,10 +49,8 @@ func (c *caRotation) well(ctx context.Context, name string) (target, []cluster.N
 		if err = allWell(t.spec, reports, name); err == nil || time.Since(begun) >= c.settle {
 			return t, reports, err
 		}
-		select {
-		case <-ctx.Done():
+		if !pause.For(ctx, tryEvery) {
 			return t, reports, context.Cause(ctx)
-		case <-time.After(tryEvery):
 		}
 	}
 }

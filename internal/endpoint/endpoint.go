@@ -23,6 +23,7 @@ import (
 
 	"kuorum/internal/cluster"
 	"kuorum/internal/host"
+	"kuorum/internal/pause"
 	"kuorum/internal/vrrp"
 )
 
@@ -92,7 +93,7 @@ func (b *Balancer) serve(ctx context.Context, fronts []net.Listener, status net.
 
 // again runs a task until ctx is done, anew a second after each failure: a balancer is worth a lot without it.
 func again(ctx context.Context, log *slog.Logger, task string, do func(context.Context) error) {
-	for more := ctx.Err() == nil; more; more = wait(ctx, time.Second) {
+	for more := ctx.Err() == nil; more; more = pause.For(ctx, time.Second) {
 		if err := do(ctx); err != nil {
 			log.ErrorContext(ctx, "a task has failed, will try again", "task", task, "error", err)
 		}

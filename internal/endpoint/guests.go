@@ -13,6 +13,7 @@ import (
 
 	"kuorum/internal/handover"
 	"kuorum/internal/host"
+	"kuorum/internal/pause"
 	"kuorum/internal/relay"
 	"kuorum/internal/tickle"
 	"kuorum/internal/vrrp"
@@ -195,14 +196,14 @@ type former interface {
 // whether ctx goes on. each does something with every client, and counts them.
 func outlast(ctx context.Context, side former, each func(func(io.Closer)) int) bool {
 	for end := time.Now().Add(handover.Window); side.Stays() && time.Now().Before(end); {
-		if !wait(ctx, 100*time.Millisecond) {
+		if !pause.For(ctx, 100*time.Millisecond) {
 			return false
 		}
 		if each(closeQuiet) > 0 {
 			continue
 		}
 		side.Bar() // this machine's own processes still find the address here, and connect anew
-		if !wait(ctx, partingTime) {
+		if !pause.For(ctx, partingTime) {
 			return false
 		}
 		if each(func(io.Closer) {}) == 0 {
@@ -217,16 +218,6 @@ func outlast(ctx context.Context, side former, each func(func(io.Closer)) int) b
 func (k *keeper) tick() {
 	if side := k.moves(); side.Tick(time.Now(), k.others.None(side.For())) {
 		k.turn()
-	}
-}
-
-// wait reports whether ctx goes on.
-func wait(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-ctx.Done():
-		return false
-	case <-time.After(d):
-		return true
 	}
 }
 

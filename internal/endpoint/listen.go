@@ -8,6 +8,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"kuorum/internal/pause"
 )
 
 const (
@@ -50,7 +52,7 @@ func (p *pool) listenIn(ctx context.Context) {
 // beat calls look at once and then every listenInterval, until ctx is done. All who look do so at the same moments:
 // to be woken costs an idle balancer far more than the looks.
 func beat(ctx context.Context, look func()) {
-	for look(); wait(ctx, listenInterval-time.Duration(time.Now().UnixNano())%listenInterval); {
+	for look(); pause.For(ctx, listenInterval-time.Duration(time.Now().UnixNano())%listenInterval); {
 		look()
 	}
 }
@@ -134,7 +136,7 @@ func (p *pool) try(ctx context.Context, m *member, s *session) (did bool) {
 	defer end()
 	control.Go(func() { p.askForLeader(trying, m, s) })
 	control.Go(func() {
-		for wait(trying, cachePause) {
+		for pause.For(trying, cachePause) {
 			if !s.conn.CanTakeNewRequest() { // API servers end connections by chance, see --goaway-chance
 				signal(m.press)
 				cancel()
@@ -148,7 +150,7 @@ func (p *pool) try(ctx context.Context, m *member, s *session) (did bool) {
 			p.noteWork(m, asked)
 			return true
 		}
-		if !wait(ctx, hopefulInterval) {
+		if !pause.For(ctx, hopefulInterval) {
 			return false
 		}
 	}
@@ -158,11 +160,11 @@ func (p *pool) try(ctx context.Context, m *member, s *session) (did bool) {
 // to read promptly (ADR 0052), and would pass for overloaded. It blocks until ctx ends at most, as that does when m has worked.
 func (p *pool) askForLeader(ctx context.Context, m *member, s *session) {
 	for behind := false; !behind; behind = p.locked(p.behind, m) {
-		if !wait(ctx, cachePause) {
+		if !pause.For(ctx, cachePause) {
 			return
 		}
 	}
-	if !s.leaderless(ctx) || !wait(ctx, leastHang) { // the lead may be changing hands
+	if !s.leaderless(ctx) || !pause.For(ctx, leastHang) { // the lead may be changing hands
 		return
 	}
 	p.mu.Lock()

@@ -9,6 +9,7 @@ import (
 
 	"kuorum/internal/cluster"
 	"kuorum/internal/host"
+	"kuorum/internal/pause"
 )
 
 func TestPace(t *testing.T) {
@@ -195,27 +196,27 @@ func (h hang) play(t *testing.T, p *pool, length time.Duration) (cut time.Durati
 	}
 	defer closeAll(l)
 	if !h.young {
-		wait(ctx, busyFor)
+		pause.For(ctx, busyFor)
 	}
 	if h.leaving {
 		m.leaving = time.Now().Add(leavingFor)
 	}
 	l.Answered(0)
-	wait(ctx, time.Millisecond)
+	pause.For(ctx, time.Millisecond)
 	begun := time.Now()
 	l.Asked()
 	if h.answers {
-		wait(ctx, time.Millisecond)
+		pause.For(ctx, time.Millisecond)
 		l.Answered(0)
 	}
 	for time.Since(begun) < length {
-		wait(ctx, listenInterval)
+		pause.For(ctx, listenInterval)
 		now := time.Now()
 		if p.tell(ctx, p.stuck(now)); cut == 0 && p.connections()[0] == 0 {
 			cut = time.Since(begun)
 		}
 		p.owing(now)
-		wait(ctx, time.Millisecond)
+		pause.For(ctx, time.Millisecond)
 		for i, does := range []conduct{h.first, h.second} {
 			p.answer(ctx, p.members[i], does(time.Since(begun)))
 		}
@@ -293,9 +294,9 @@ func TestOneWhoWaitsIsFoundAmongMany(t *testing.T) {
 			}
 		}
 		l.Answered(0)
-		wait(t.Context(), time.Second)
+		pause.For(t.Context(), time.Second)
 		l.Asks()
-		wait(t.Context(), hangingFor)
+		pause.For(t.Context(), hangingFor)
 		if !p.members[0].hangs(time.Now()) {
 			t.Error("the first look has missed it")
 		}

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"kuorum/internal/parting"
+	"kuorum/internal/pause"
 )
 
 func newMember(b Backend) *member {
@@ -93,10 +94,7 @@ func (p *pool) attend(ctx context.Context, m *member) {
 	select {
 	case <-ctx.Done():
 	case <-m.removed:
-		select {
-		case <-ctx.Done():
-		case <-time.After(time.Duration(p.cfg.DrainTimeout)):
-		}
+		pause.For(ctx, time.Duration(p.cfg.DrainTimeout))
 	}
 	ended := ctx.Err() != nil
 	cancel()
@@ -171,7 +169,7 @@ func (p *pool) checkBy(ctx context.Context, probe *probe, m *member) result {
 func awaitStill(ctx context.Context, look func() (used time.Duration, held bool)) bool {
 	var last time.Duration
 	for looks := 0; looks < stillLooks; {
-		if !wait(ctx, stillPause) {
+		if !pause.For(ctx, stillPause) {
 			return false
 		}
 		switch used, held := look(); {

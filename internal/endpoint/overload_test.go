@@ -12,6 +12,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"kuorum/internal/cluster"
+	"kuorum/internal/pause"
 )
 
 // strained is a check of a server that has more to do than it can.
@@ -29,7 +30,7 @@ func withClient(t *testing.T, backends int) (*pool, *link) {
 		t.Fatalf("connections are %v, error %v", p.connections(), err)
 	}
 	t.Cleanup(func() { closeAll(l) })
-	wait(t.Context(), time.Minute)
+	pause.For(t.Context(), time.Minute)
 	return p, l
 }
 
@@ -113,7 +114,7 @@ func TestWhoIsDownAndKeepsClients(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			p, client := withClient(t, 2)
 			missed := judged(lost)
-			wait(t.Context(), leastLimit)
+			pause.For(t.Context(), leastLimit)
 			if c.asked {
 				p.record(t.Context(), p.members[1], judged(ready))
 			}
@@ -128,7 +129,7 @@ func TestWhoIsDownAndKeepsClients(t *testing.T) {
 			if len(p.members[1].kick) == 0 {
 				t.Errorf("%s: the other is not checked at once", name)
 			}
-			wait(t.Context(), leastLimit)
+			pause.For(t.Context(), leastLimit)
 			p.record(t.Context(), p.members[1], judged(ready))
 			if p.connections()[0] != 0 {
 				t.Errorf("%s: it keeps its client though it alone is silent now", name)
@@ -155,7 +156,7 @@ func TestOverloadIsNotPassedOn(t *testing.T) {
 			}
 			for p.connections()[0] == 1 {
 				p.record(t.Context(), p.members[0], strained())
-				wait(t.Context(), time.Second)
+				pause.For(t.Context(), time.Second)
 				p.record(t.Context(), p.members[1], judged(ready))
 			}
 			if took := time.Since(start); took != c.want {
@@ -199,7 +200,7 @@ func TestWhoOwesAnAnswerGetsNoCrowd(t *testing.T) {
 			p := twoThatWork(t.Context())
 			c.first(t, p, p.members[0])
 			c.second(t, p, p.members[1])
-			wait(t.Context(), c.after)
+			pause.For(t.Context(), c.after)
 			for range 6 {
 				p.acquire(nil)
 			}
@@ -229,7 +230,7 @@ func TestTroubleOfAllIsNoDarkness(t *testing.T) {
 			p, _ := withClient(t, 3)
 			p.members[2].away.Store(c.away)
 			start := time.Now()
-			for ; time.Since(start) < time.Minute; wait(t.Context(), time.Second) {
+			for ; time.Since(start) < time.Minute; pause.For(t.Context(), time.Second) {
 				for i, check := range []func() result{c.two, c.two, c.third} {
 					p.record(t.Context(), p.members[i], check())
 				}
@@ -253,7 +254,7 @@ func TestStartIsNoOverload(t *testing.T) {
 			for _, v := range before {
 				p.record(t.Context(), p.members[0], judged(v))
 			}
-			wait(t.Context(), commonFor)
+			pause.For(t.Context(), commonFor)
 			for _, v := range []verdict{slow, slow, unready, ill} {
 				r := strained()
 				r.verdict = v

@@ -13,16 +13,17 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"kuorum/internal/parting"
+	"kuorum/internal/pause"
 )
 
 // keepsAsking has a client ask for that long, and get an answer to something 2 ms after each question.
 func keepsAsking(ctx context.Context, l *link, length time.Duration) {
 	// every shares no factor with partAgain, which would look at the same moment of it each time.
 	const every = 7 * time.Millisecond
-	for end := time.Now().Add(length); ctx.Err() == nil && time.Now().Before(end); wait(ctx, every-2*time.Millisecond) {
+	for end := time.Now().Add(length); ctx.Err() == nil && time.Now().Before(end); pause.For(ctx, every-2*time.Millisecond) {
 		l.words.Add(1)
 		l.Asked()
-		wait(ctx, 2*time.Millisecond)
+		pause.For(ctx, 2*time.Millisecond)
 		l.Answered(0)
 	}
 }
@@ -42,31 +43,31 @@ func TestPartsInPauses(t *testing.T) {
 		"waits for an answer": {func(_ context.Context, l *link) { l.Asked() }, usual, usual + partAgain, 1},
 		"gets its answer after a second": {func(ctx context.Context, l *link) {
 			l.Asked()
-			wait(ctx, time.Second)
+			pause.For(ctx, time.Second)
 			l.Answered(0)
 		}, time.Second, 2 * time.Second, 0},
 		"asks often, until it is told to go": {func(ctx context.Context, l *link) { keepsAsking(ctx, l, 8*time.Second) }, 8 * time.Second, 8200 * time.Millisecond, 0},
 		"asks often, and is not heard for a moment": {func(ctx context.Context, l *link) {
 			keepsAsking(ctx, l, 4*time.Second)
 			l.Asked()
-			wait(ctx, 500*time.Millisecond)
+			pause.For(ctx, 500*time.Millisecond)
 			keepsAsking(ctx, l, time.Second)
 		}, 5500 * time.Millisecond, 5700 * time.Millisecond, 0},
 		"has always asked often, and may ask no more for a moment": {func(ctx context.Context, l *link) {
 			l.words.Store(6000)
 			keepsAsking(ctx, l, 4*time.Second)
-			wait(ctx, 500*time.Millisecond)
+			pause.For(ctx, 500*time.Millisecond)
 			keepsAsking(ctx, l, time.Second)
 		}, 6400 * time.Millisecond, 6600 * time.Millisecond, 0},
 		"asks, and is never answered again": {func(ctx context.Context, l *link) {
-			for l.Asked(); wait(ctx, 7*time.Millisecond); {
+			for l.Asked(); pause.For(ctx, 7*time.Millisecond); {
 				l.Asked()
 			}
 		}, patient, patient + partAgain, 1},
 		"has yet to read its answer": {func(ctx context.Context, l *link) {
 			l.Answered(1)
 			defer l.unread.Store(false)
-			wait(ctx, time.Hour)
+			pause.For(ctx, time.Hour)
 		}, usual, usual + partAgain, 1},
 	}
 	for name, tt := range tests {
@@ -77,7 +78,7 @@ func TestPartsInPauses(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
-				wait(t.Context(), time.Minute)
+				pause.For(t.Context(), time.Minute)
 				l.answered.Store(1) // a minute ago
 				ctx, cancel := context.WithCancel(t.Context())
 				var talking sync.WaitGroup
@@ -113,7 +114,7 @@ func TestPartsFromWhoIsNeverToldToGo(t *testing.T) {
 		defer talking.Wait()
 		defer cancel()
 		talking.Go(func() { keepsAsking(ctx, conn, time.Hour) })
-		wait(ctx, time.Second)
+		pause.For(ctx, time.Second)
 		begun := time.Now()
 		p.partAll(ctx, func() {})
 		if took, left := time.Since(begun), p.connections()[0]; left > 0 || took < parting.Patient || took >= parting.Longest {
@@ -136,7 +137,7 @@ func TestPartsFromThoseWhoComeBack(t *testing.T) {
 			return l
 		}
 		old := connect()
-		wait(t.Context(), time.Minute)
+		pause.For(t.Context(), time.Minute)
 		stopping, stop := context.WithCancel(t.Context())
 		parted := make(chan struct{})
 		go func() {
@@ -146,7 +147,7 @@ func TestPartsFromThoseWhoComeBack(t *testing.T) {
 			}
 		}()
 		stop()
-		wait(t.Context(), time.Second)
+		pause.For(t.Context(), time.Second)
 		back := connect()
 		closeAll(old)
 		var gone time.Time
@@ -156,7 +157,7 @@ func TestPartsFromThoseWhoComeBack(t *testing.T) {
 		case <-parted:
 			t.Fatal("nobody is left, it thinks")
 		}
-		wait(t.Context(), (parting.Longest-parting.Patient)/2)
+		pause.For(t.Context(), (parting.Longest-parting.Patient)/2)
 		back.Answered(0)
 		answered := time.Now()
 		<-parted
@@ -199,7 +200,7 @@ func TestPartsFromOne(t *testing.T) {
 				l.Answered(0)
 			}
 		}
-		wait(t.Context(), time.Minute)
+		pause.For(t.Context(), time.Minute)
 		have("at first", 2, 2)
 		if err := p.partFrom(t.Context(), "s1"); err != nil {
 			t.Fatal(err)
@@ -222,18 +223,18 @@ func TestPartsFromOne(t *testing.T) {
 		for l := range p.members[0].links {
 			l.Answered(0)
 		}
-		wait(t.Context(), time.Minute)
+		pause.For(t.Context(), time.Minute)
 		if err := p.partFrom(t.Context(), "s1"); err != nil {
 			t.Fatal(err)
 		}
-		wait(t.Context(), leavingFor)
+		pause.For(t.Context(), leavingFor)
 		connect(2)
 		have("it has not stopped", 2, 4)
 		p.members[0].Address = "198.18.0.11:6443"
 		p.shun(netip.MustParseAddr("198.18.0.11"))
 		connect(2)
 		have("its machine is silent", 2, 6)
-		wait(t.Context(), silentFor)
+		pause.For(t.Context(), silentFor)
 		connect(2)
 		have("it is well all the same", 4, 6)
 	})

@@ -14,6 +14,8 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+
+	"kuorum/internal/pause"
 )
 
 // fakePool has n backends named by their addresses.
@@ -476,7 +478,7 @@ func TestStoppingServerIsLeft(t *testing.T) {
 		}
 		after := func(d time.Duration, want int) {
 			t.Helper()
-			wait(t.Context(), d)
+			pause.For(t.Context(), d)
 			p.record(t.Context(), p.members[0], judged(refused))
 			if got := p.connections()[0]; got != want {
 				t.Errorf("%d connections after %v more, want %d", got, d, want)

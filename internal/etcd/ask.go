@@ -13,6 +13,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"kuorum/internal/cluster"
+	"kuorum/internal/pause"
 )
 
 const (
@@ -101,10 +102,7 @@ func (c *Client) pick(ctx context.Context, verb string) (answer, error) {
 		if over || !anybody(answers) && !slices.ContainsFunc(answers, func(a answer) bool { return a.late }) {
 			return answer{}, noQuorum(verb, answers)
 		}
-		select {
-		case <-wait.Done():
-		case <-time.After(askAgain):
-		}
+		pause.For(wait, askAgain)
 	}
 }
 

@@ -10,6 +10,7 @@ import (
 
 	"kuorum/internal/cluster"
 	"kuorum/internal/host"
+	"kuorum/internal/pause"
 )
 
 const (
@@ -40,17 +41,15 @@ func (w *LinkWatch) Run(ctx context.Context) {
 	for {
 		began := time.Now()
 		silences, err := host.Silences(w.Port)
-		pause := max(w.Patience/2, restFactor*time.Since(began))
+		rest := max(w.Patience/2, restFactor*time.Since(began))
 		if err != nil {
 			w.Log.Warn("a link that comes and goes is not noticed for a minute", "error", err)
-			pause = time.Minute
+			rest = time.Minute
 		} else {
 			w.judge(ctx, &seen, began, silences)
 		}
-		select {
-		case <-ctx.Done():
+		if !pause.For(ctx, rest) {
 			return
-		case <-time.After(pause):
 		}
 	}
 }

@@ -11,6 +11,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"kuorum/internal/pause"
 )
 
 // EventKind is what an Event says of a collection.
@@ -67,10 +69,7 @@ func (c *Client) Follow(ctx context.Context, path string, heed func(Event)) {
 		if f.unheard == 2 && ctx.Err() == nil {
 			heed(Event{Kind: Failed, Err: fmt.Errorf("cannot follow %s: %w", path, err)})
 		}
-		select {
-		case <-ctx.Done():
-		case <-time.After(min(firstPause<<min(failures, 10), mostPause)):
-		}
+		pause.For(ctx, min(firstPause<<min(failures, 10), mostPause))
 	}
 }
 
@@ -91,10 +90,7 @@ func (l Lazy) Follow(ctx context.Context, path string, heed func(Event)) {
 		if !told {
 			heed(Event{Kind: Failed, Err: fmt.Errorf("cannot follow %s: %w", path, err)})
 		}
-		select {
-		case <-ctx.Done():
-		case <-time.After(time.Second):
-		}
+		pause.For(ctx, time.Second)
 	}
 }
 

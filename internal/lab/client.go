@@ -20,6 +20,7 @@ import (
 	"kuorum/internal/cluster"
 	"kuorum/internal/fault"
 	"kuorum/internal/host"
+	"kuorum/internal/pause"
 )
 
 // controlSocket is where the lab process answers, in the lab's directory.
@@ -249,10 +250,8 @@ func poll(ctx context.Context, every time.Duration, try func() error) error {
 		if err == nil {
 			return nil
 		}
-		select {
-		case <-ctx.Done():
+		if !pause.For(ctx, max(every, time.Since(begun)/2)) { // who answers slowly needs the processors for himself
 			return errors.Join(context.Cause(ctx), err)
-		case <-time.After(max(every, time.Since(begun)/2)): // who answers slowly needs the processors for himself
 		}
 	}
 }

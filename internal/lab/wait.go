@@ -12,6 +12,7 @@ import (
 	"kuorum/internal/cluster"
 	"kuorum/internal/component"
 	"kuorum/internal/kubeapi"
+	"kuorum/internal/pause"
 )
 
 const (
@@ -187,10 +188,7 @@ func awaitFirstPod(ctx context.Context, api podAPI) error {
 			return errors.Join(err, ended)
 		}
 		ended = err
-		select { // a node without room on its disk would end ten a second
-		case <-ctx.Done():
-		case <-time.After(time.Second):
-		}
+		pause.For(ctx, time.Second) // a node without room on its disk would end ten a second
 		return errors.Join(ended, removeFirstPod(ctx, api))
 	})
 }

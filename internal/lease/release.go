@@ -10,6 +10,7 @@ import (
 
 	"kuorum/internal/cluster"
 	"kuorum/internal/kubeapi"
+	"kuorum/internal/pause"
 )
 
 const (
@@ -73,12 +74,10 @@ func Release(ctx context.Context, api API, e cluster.LeaderElection, d Death) (w
 			}
 			continue // read again, and judge again
 		}
-		select {
-		case <-ctx.Done():
+		if !pause.For(ctx, wait) {
 			return "", err
-		case <-time.After(wait):
-			wait = min(2*wait, maxAskAgain)
 		}
+		wait = min(2*wait, maxAskAgain)
 	}
 }
 

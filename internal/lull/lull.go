@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"kuorum/internal/cluster"
+	"kuorum/internal/pause"
 )
 
 // Path of a server's or worker's agent takes POST without arguments, from a server, a node with a member of etcd, or an
@@ -66,10 +67,7 @@ func Await(ctx context.Context, spec *cluster.Spec, begin func(context.Context, 
 	if len(begun) == 0 {
 		return
 	}
-	select {
-	case <-ctx.Done():
-	case <-time.After(ebb):
-	}
+	pause.For(ctx, ebb)
 }
 
 // ask returns the nodes whose lull has begun, within that time after the first server's, and when the first of all did. An idle worker

@@ -19,6 +19,7 @@ import (
 	"kuorum/internal/agent"
 	"kuorum/internal/cluster"
 	"kuorum/internal/component"
+	"kuorum/internal/pause"
 )
 
 const (
@@ -217,10 +218,7 @@ func reach(ctx context.Context, what string, nodes []cluster.Node, ports []int, 
 	for _, n := range nodes {
 		closed, refuses := knock(ctx, n, ports)
 		for (len(closed) < len(ports) || len(ports) == 1) && refuses && time.Now().Before(deadline) {
-			select {
-			case <-ctx.Done():
-			case <-time.After(knockAgain):
-			}
+			pause.For(ctx, knockAgain)
 			closed, refuses = knock(ctx, n, ports)
 		}
 		switch len(closed) {

@@ -26,6 +26,7 @@ import (
 	"kuorum/internal/keyring"
 	"kuorum/internal/loadbalancer"
 	"kuorum/internal/membership"
+	"kuorum/internal/pause"
 	"kuorum/internal/podnet"
 	"kuorum/internal/supervise"
 	"kuorum/internal/zones"
@@ -386,7 +387,7 @@ func (a *Agent) retry(ctx context.Context, what string, do func(context.Context)
 			last = text
 			a.options.Log.Warn("will try again", "step", what, "error", text)
 		}
-		if !pause(ctx, wait) {
+		if !pause.For(ctx, wait) {
 			return
 		}
 	}

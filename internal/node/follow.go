@@ -13,6 +13,7 @@ import (
 	"kuorum/internal/component"
 	"kuorum/internal/etcd"
 	"kuorum/internal/membership"
+	"kuorum/internal/pause"
 	"kuorum/internal/relocation"
 )
 
@@ -74,7 +75,7 @@ func (a *Agent) watchSpec(ctx context.Context) {
 				a.options.Log.Debug("cannot follow cluster.yaml in etcd", "error", err)
 			}
 		}
-		if !pause(ctx, watchAgain) {
+		if !pause.For(ctx, watchAgain) {
 			return
 		}
 	}

@@ -13,6 +13,7 @@ import (
 	"kuorum/internal/cluster"
 	"kuorum/internal/keyring"
 	"kuorum/internal/membership"
+	"kuorum/internal/pause"
 	"kuorum/internal/pki"
 	"kuorum/internal/relocation"
 )
@@ -144,10 +145,7 @@ func (a *Agent) showKubelets(ctx context.Context, names []string) {
 	kubelet := nodesPath + a.machine.Node.Name + "/proxy/healthz"
 	err := a.server.api.Upgrade(limited, kubelet)
 	if err == nil {
-		select {
-		case <-limited.Done():
-		case <-time.After(readAtMost):
-		}
+		pause.For(limited, readAtMost)
 		err = a.server.api.Upgrade(limited, kubelet)
 	}
 	if err != nil {

@@ -16,6 +16,7 @@ import (
 	"kuorum/internal/component"
 	"kuorum/internal/host"
 	"kuorum/internal/membership"
+	"kuorum/internal/pause"
 	"kuorum/internal/podnet"
 )
 
@@ -166,16 +167,6 @@ func (a *Agent) endPods(ctx context.Context) error {
 
 // servesPods are the components that pods need until they have ended.
 func servesPods() []string { return []string{"containerd", "coredns"} }
-
-// pause is false when ctx ends first.
-func pause(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-ctx.Done():
-		return false
-	case <-time.After(d):
-		return true
-	}
-}
 
 // await returns when it is so, or after that time, or when ctx ends.
 func await(ctx context.Context, most time.Duration, so func() bool) {
@@ -371,7 +362,7 @@ func (a *Agent) withdraw(ctx context.Context, away time.Duration) http.HandlerFu
 			defer a.tables.Load().Bypass(ctx)()
 			ended <- a.supervisor.Restart(ctx, "endpoint", func(ctx context.Context) error {
 				ended <- nil
-				pause(ctx, away)
+				pause.For(ctx, away)
 				return nil
 			})
 		}()

@@ -24,6 +24,7 @@ import (
 	"kuorum/internal/lease"
 	"kuorum/internal/lull"
 	"kuorum/internal/membership"
+	"kuorum/internal/pause"
 	"kuorum/internal/pki"
 	"kuorum/internal/supervise"
 )
@@ -229,7 +230,7 @@ func (a *Agent) standAside(ctx context.Context) {
 	led := func(r cluster.NodeReport) bool {
 		return r.Status != nil && r.Status.Etcd != nil && r.Status.Etcd.Leader != ""
 	}
-	for pause(ctx, outvotedEvery) {
+	for pause.For(ctx, outvotedEvery) {
 		limited, cancel := context.WithTimeout(ctx, probeTime)
 		leader := etcd.Newest(a.member.etcd.Statuses(limited)).Leader // who has one need not ask the others
 		if cancel(); leader != "" || !advise.Outvoted(a.spec.Load(), reports(), a.machine.Node.Name) {
@@ -237,7 +238,7 @@ func (a *Agent) standAside(ctx context.Context) {
 		}
 		a.options.Log.Warn("most members of etcd have other data than those that run: this one ends, and starts after them")
 		err := a.supervisor.Restart(ctx, "etcd", func(ctx context.Context) error {
-			for end := time.Now().Add(asideFor); pause(ctx, time.Second); {
+			for end := time.Now().Add(asideFor); pause.For(ctx, time.Second); {
 				if time.Now().After(end) || slices.ContainsFunc(reports(), led) {
 					break
 				}

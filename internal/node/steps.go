@@ -22,6 +22,7 @@ import (
 	"kuorum/internal/keyring"
 	"kuorum/internal/kubeapi"
 	"kuorum/internal/netpolicy"
+	"kuorum/internal/pause"
 	"kuorum/internal/podnet"
 	"kuorum/internal/zones"
 )
@@ -329,7 +330,7 @@ func (a *Agent) applyObjects(ctx context.Context) error {
 // maintain is retry, and then does it again each minute until ctx ends.
 func (a *Agent) maintain(ctx context.Context, what string, do func(context.Context) error) {
 	a.retry(ctx, what, do)
-	for pause(ctx, time.Minute) {
+	for pause.For(ctx, time.Minute) {
 		if do(ctx) != nil { // retry would log each success
 			a.retry(ctx, what, do)
 		}

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"kuorum/internal/nftable"
+	"kuorum/internal/pause"
 )
 
 const (
@@ -61,10 +62,8 @@ func (p Port) keepShut(ctx context.Context) {
 		if time.Since(renewed) >= renewEvery {
 			_, renewed = p.refusal().Commit(0), time.Now() // else it opens early
 		}
-		select {
-		case <-ctx.Done():
+		if !pause.For(ctx, lookEvery) {
 			return
-		case <-time.After(lookEvery):
 		}
 	}
 }

@@ -18,6 +18,7 @@ import (
 	"kuorum/internal/host"
 	"kuorum/internal/kubeapi"
 	"kuorum/internal/netpolicy"
+	"kuorum/internal/pause"
 )
 
 // Gate is where new pods wait for their policies: a directory with a file for each pod of this
@@ -118,7 +119,7 @@ func (g Gate) awaitLoss(ctx context.Context) {
 		if _, err := os.Stat(g.socket()); errors.Is(err, fs.ErrNotExist) {
 			return
 		}
-		pause(ctx, lookEvery)
+		pause.For(ctx, lookEvery)
 	}
 }
 

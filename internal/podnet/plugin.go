@@ -16,6 +16,7 @@ import (
 
 	"kuorum/internal/component"
 	"kuorum/internal/kubeapi"
+	"kuorum/internal/pause"
 )
 
 const (
@@ -143,7 +144,7 @@ func readResult(stdin io.Reader, box *Sandbox) (json.RawMessage, error) {
 
 // pass blocks until the Keeper says that the pod may run. The Keeper may start anew meanwhile.
 func (g Gate) pass(ctx context.Context, command string, box Sandbox) error {
-	for start := time.Now(); ; pause(ctx, retry) {
+	for start := time.Now(); ; pause.For(ctx, retry) {
 		err := g.ask(ctx, command, box)
 		if err == nil {
 			return nil

@@ -19,6 +19,7 @@ import (
 	"kuorum/internal/host"
 	"kuorum/internal/kubeapi"
 	"kuorum/internal/netpolicy"
+	"kuorum/internal/pause"
 )
 
 const (
@@ -200,7 +201,7 @@ func (k *Keeper) keep(ctx context.Context) {
 			continue
 		case <-k.wake:
 		}
-		pause(ctx, rest)
+		pause.For(ctx, rest)
 		select {
 		case <-k.wake: // for what has come since
 		default:
@@ -229,13 +230,6 @@ func (k *Keeper) look() {
 	if now := k.Balancer(); !now.Equal(k.balancer) {
 		k.balancer = now
 		k.poke()
-	}
-}
-
-func pause(ctx context.Context, d time.Duration) {
-	select {
-	case <-ctx.Done():
-	case <-time.After(d):
 	}
 }
 

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"syscall"
 	"time"
+
+	"kuorum/internal/pause"
 )
 
 // reloadEvery is at least from one reload of a process to the next: an old worker of
@@ -62,10 +64,7 @@ func (s *Supervisor) keepLoaded(ctx context.Context, u *unit) {
 		if err := s.reload(u, c, digest); err != nil {
 			s.log.Error("component cannot be told to read its files again", "component", u.Name, "error", err)
 		}
-		select {
-		case <-time.After(reloadEvery):
-		case <-ctx.Done():
-		}
+		pause.For(ctx, reloadEvery)
 	}
 }
 

@@ -14,6 +14,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"kuorum/internal/pause"
 )
 
 const (
@@ -122,7 +124,7 @@ func (c *Clients) Wait(ctx context.Context, since uint64) List {
 	if c.await(ctx, Patience, func() bool { return c.version != since }) {
 		c.await(ctx, gathering, func() bool { return c.arrival > since })
 	}
-	pause(ctx, time.Until(rested))
+	pause.For(ctx, time.Until(rested))
 	return c.list()
 }
 

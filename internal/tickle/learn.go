@@ -7,6 +7,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"kuorum/internal/pause"
 )
 
 // Learner asks the other machines for their clients, time and again, and tells what
@@ -43,7 +45,7 @@ func (l Learner) Run(ctx context.Context, machines func() []netip.Addr) {
 				all.Go(func() { l.follow(following, machine) })
 			}
 		}
-		pause(ctx, again)
+		pause.For(ctx, again)
 	}
 }
 
@@ -59,7 +61,7 @@ func (l Learner) follow(ctx context.Context, machine netip.Addr) {
 			l.Log.InfoContext(ctx, "it is not known who is connected with another machine, will try again", "machine", machine, "reason", err)
 		}
 		since, failed = 0, true
-		pause(ctx, again)
+		pause.For(ctx, again)
 	}
 }
 

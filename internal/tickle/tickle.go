@@ -6,6 +6,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"kuorum/internal/pause"
 )
 
 // Others remembers the clients that other machines had, by the machine's address.
@@ -96,7 +98,7 @@ func Send(ctx context.Context, others *Others, send func(client netip.AddrPort) 
 	var clients []netip.AddrPort
 	start := time.Now()
 	for _, at := range rounds {
-		if !pause(ctx, time.Until(start.Add(at))) {
+		if !pause.For(ctx, time.Until(start.Add(at))) {
 			return result
 		}
 		clients = once(append(clients, others.Take()...))
@@ -109,25 +111,10 @@ func Send(ctx context.Context, others *Others, send func(client netip.AddrPort) 
 					result.Last = err
 				}
 			}
-			if len(some) == batch && !pause(ctx, beat) {
+			if len(some) == batch && !pause.For(ctx, beat) {
 				return result
 			}
 		}
 	}
 	return result
-}
-
-// pause reports whether ctx goes on.
-func pause(ctx context.Context, d time.Duration) bool {
-	if d <= 0 {
-		return ctx.Err() == nil
-	}
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-ctx.Done():
-		return false
-	case <-timer.C:
-		return true
-	}
 }

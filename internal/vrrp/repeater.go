@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"kuorum/internal/host"
+	"kuorum/internal/pause"
 )
 
 // Repeater speaks for an active router while that gets no processor, since silence would move the addresses.
@@ -128,10 +129,8 @@ func (r *repeater) keep(ctx context.Context) {
 			return
 		}
 		r.log.Warn("nobody speaks for the virtual router while it waits for a processor, will try again", "error", err)
-		select {
-		case <-ctx.Done():
+		if !pause.For(ctx, rest) {
 			return
-		case <-time.After(rest):
 		}
 	}
 }

@@ -30,9 +30,9 @@ const (
 	// reannounce is how often the neighbours are told anew, at most, because
 	// another router has advertised the addresses that are held here.
 	reannounce = time.Second
-	// pause is what a router that could not take the addresses waits in addition
+	// holdOff is what a router that could not take the addresses waits in addition
 	// before it tries again.
-	pause = time.Second
+	holdOff = time.Second
 )
 
 // Change is a step from one state to another, or a hand-over or take-over that failed.
@@ -372,7 +372,7 @@ func (r *router) failed(at time.Time, was State, err error) []action {
 		return nil
 	}
 	actions := r.wait(at, Change{From: was, Reason: err.Error()})
-	r.heard = at.Add(pause)
+	r.heard = at.Add(holdOff)
 	r.watch()
 	return append(actions, action{do: actSend})
 }

@@ -150,7 +150,7 @@ func TestRules(t *testing.T) {
 		"even if it would be told its priority":  {newActive(), nil, []event{func(r *router) []action { return r.setPriority(moment(time.Second), 120, false) }}, "give up, backup", Backup, time.Second + 3*interval + 136*interval/256},
 		"lets go before it resigns at the end":   {newActive(), nil, []event{func(r *router) []action { return r.shutdown(moment(interval)) }}, "give up, resign, initialize", Initialize, 0},
 		"ends quietly as a backup":               {newRouter(), nil, []event{func(r *router) []action { return r.shutdown(moment(interval)) }}, "initialize", Initialize, 0},
-		"lets others have what it cannot take":   {newActive(), nil, []event{func(r *router) []action { return r.failed(moment(0), Backup, errNotTaken) }}, "give up, backup, resign", Backup, pause + 3*interval + skew},
+		"lets others have what it cannot take":   {newActive(), nil, []event{func(r *router) []action { return r.failed(moment(0), Backup, errNotTaken) }}, "give up, backup, resign", Backup, holdOff + 3*interval + skew},
 		"hears nothing before it has started":    {&router{state: Initialize}, nil, []event{hear(0, 9, ad(200))}, "", Initialize, 0},
 		"has no timer before it has started":     {&router{state: Initialize}, nil, []event{timer(time.Hour)}, "", Initialize, 0},
 		"a move's advertisement of 0 is no take": {newActive(), func(r *router) { r.multicast, r.move = true, &move{} }, []event{hear(interval/2, 9, ad(0))}, "send", Active, interval/2 + interval},
