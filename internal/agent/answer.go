@@ -49,6 +49,10 @@ func readAnswer(resp *http.Response, limit int64, out any) error {
 // statusError is an answer that is neither a success nor a Refusal, by its status code.
 type statusError int
 
+// ErrDeclined is of a request that no agent has looked at, or will: the node stops, or its next agent is late. It is
+// no Refusal, so that callers treat it as they do silence.
+const ErrDeclined = statusError(http.StatusServiceUnavailable)
+
 func (e statusError) Error() string {
 	return fmt.Sprintf("it answers %d %s", int(e), http.StatusText(int(e)))
 }

@@ -1,6 +1,6 @@
-// Package agent is how others reach the API that every node's agent serves:
-// where it is, how to ask it, and what it means when it does not answer. The
-// node package serves it.
+// Package agent is both ends of the API that every node's agent serves: where
+// it is, how to ask it, what it means when it does not answer, and its sockets.
+// What it answers is up to package node.
 package agent
 
 import (
@@ -31,6 +31,9 @@ const StatusPath = "/v1/status"
 // patience is how long an agent may take to answer. Its own probes take a
 // second at most; a machine that is black-holed costs its caller all of it.
 const patience = 1500 * time.Millisecond
+
+// maxTries of nextWithin each outlast partingTime, and the making of an agent.
+const maxTries = 7
 
 // Client asks agents. It keeps no state but idle connections and may be used
 // by several goroutines.
@@ -102,8 +105,13 @@ func (c *Client) Reports(ctx context.Context, nodes []cluster.Node) []cluster.No
 // Call posts in as JSON to the agent at address, or gets if it is nil, and
 // reads its answer into out, unless that is nil. It blocks until ctx ends. What
 // the agent refuses is a *cluster.Problem, word for word. No text has control characters, but for new lines and tabs.
+// An agent that is being made anew is waited for, some 8 s at most.
 func (c *Client) Call(ctx context.Context, address, path string, in, out any) error {
 	resp, err := c.send(ctx, address, path, in)
+	for try := 1; err == nil && resp.Header.Get("Retry-After") != "" && try < maxTries; try++ {
+		_ = resp.Body.Close() // it is empty
+		resp, err = c.send(ctx, address, path, in)
+	}
 	if err != nil {
 		return err
 	}
@@ -185,6 +193,8 @@ func Explain(err error) string {
 	switch {
 	case errors.Is(err, syscall.ECONNREFUSED):
 		return "the machine answers, but its agent does not run"
+	case errors.Is(err, ErrDeclined):
+		return "the machine answers, but its agent is stopping the node, or starting anew"
 	case errors.Is(err, syscall.EHOSTUNREACH), errors.Is(err, syscall.ENETUNREACH):
 		return "there is no way to it: the machine is off or cut off, or a firewall refuses"
 	case errors.As(err, &certificate):

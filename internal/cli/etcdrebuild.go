@@ -78,7 +78,8 @@ func rebuild(ctx context.Context, t target, node cluster.Node) error {
 	}
 	// With TLS 1.3 a client has sent its request when it learns that its certificate is refused.
 	alert, _ := errors.AsType[*net.OpError](err)
-	if sent.Load() && (alert == nil || alert.Op != "remote error") { // an agent that has the order carries it out, whoever waits for that; or the next one does
+	unread := alert != nil && alert.Op == "remote error" || errors.Is(err, agent.ErrDeclined)
+	if sent.Load() && !unread { // an agent that has the order carries it out, whoever waits for that; or the next one does
 		return &cluster.Problem{What: node.Name + " may get a new member all the same", Why: agent.Explain(err), Do: "kuorum etcd status", Exit: cluster.ExitTimeout, GoesOn: true}
 	}
 	return &cluster.Problem{

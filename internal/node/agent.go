@@ -72,9 +72,9 @@ type Agent struct {
 	policies           atomic.Pointer[podnet.Keeper]
 	tables             atomic.Pointer[podnet.Tables]
 	zones              atomic.Pointer[zones.Keeper]
-	specChanged        chan struct{} // one waits there after a change
-	complete           chan struct{} // closed once the node's join is
-	doors              *doors
+	specChanged        chan struct{}                 // one waits there after a change
+	complete           chan struct{}                 // closed once the node's join is
+	api                *agent.Server                 // outlives the agent
 	changes            atomic.Int32                  // requests under way that change something
 	startOver          chan component.InitialCluster // with which a new member of this server starts
 	reread             chan struct{}                 // one waits there when the node's files are others
@@ -87,7 +87,7 @@ type Agent struct {
 
 // NewAgent prepares the machine for the node of disk: directories, kernel
 // settings, configuration of every component. It starts nothing.
-func NewAgent(options Options, disk membership.Disk, doors *doors) (*Agent, error) {
+func NewAgent(options Options, disk membership.Disk, api *agent.Server) (*Agent, error) {
 	if _, err := keyring.Finish(component.EtcDir); err != nil { // the disk may be full, and kubelet make room
 		options.Log.Error("new certificates are not in their places yet", "error", err)
 	}
@@ -103,7 +103,7 @@ func NewAgent(options Options, disk membership.Disk, doors *doors) (*Agent, erro
 	a := &Agent{
 		options: options, etc: component.EtcDir, machine: machine, components: component.For(machine), started: time.Now(),
 		complete: make(chan struct{}), removed: make(chan struct{}), specChanged: make(chan struct{}, 1),
-		startOver: make(chan component.InitialCluster, 1), reread: make(chan struct{}, 1), doors: doors, patience: partingPatience,
+		startOver: make(chan component.InitialCluster, 1), reread: make(chan struct{}, 1), api: api, patience: partingPatience,
 		book: history.NewBook(historyFile, component.VIPHistory, machine.Node.Name), loaded: map[string]string{},
 	}
 	if a.vip, err = watchVIP(options, latest); err != nil {
@@ -295,6 +295,7 @@ func (a *Agent) Run(ctx context.Context) error {
 	if errors.Is(end, errReread) {
 		return errors.Join(err, end)
 	}
+	a.api.Decline()
 	a.options.Log.Info("stopping the node's components")
 	stopping, done := context.WithTimeout(context.WithoutCancel(ctx), time.Minute)
 	defer done()

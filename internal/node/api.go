@@ -4,7 +4,6 @@ import (
 	"context"
 	"crypto/tls"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"net"
 	"net/http"
@@ -25,17 +24,9 @@ import (
 	"kuorum/internal/relocation"
 )
 
-// partingTime is what requests get to end when the agent does. Nobody new is let
-// in meanwhile.
-const partingTime = 5 * time.Second
-
 // serveAPI answers other agents and the CLI on the node's address, or where it
 // is astray, and on loopback. Callers without a certificate get as far as the routes here.
 func (a *Agent) serveAPI(ctx context.Context) error {
-	tlsConfig, err := agentTLS(a.etc)
-	if err != nil {
-		return fmt.Errorf("cannot serve the agent's API: %w", err)
-	}
 	mux := http.NewServeMux()
 	mux.Handle("/", membersOnly(a.counted(a.membersAPI())))
 	if a.server != nil {
@@ -45,40 +36,26 @@ func (a *Agent) serveAPI(ctx context.Context) error {
 	if a.machine.Node.Role.RunsPods() {
 		mux.Handle("POST "+membership.WithdrawPath, membersOnly(a.withdraw(ctx, awayFor)))
 	}
-	server := newHTTPServer(mux)
-	server.TLSConfig = tlsConfig
 	var addresses []string
 	for _, address := range append([]string{"127.0.0.1"}, a.place.addresses...) {
 		addresses = append(addresses, net.JoinHostPort(address, strconv.Itoa(agent.Port)))
 	}
-	listeners, err := a.doors.listen(ctx, addresses)
-	if err != nil {
-		return fmt.Errorf("cannot serve the agent's API: %w", err)
-	}
-	failed := make(chan error, len(listeners))
-	for _, ln := range listeners {
-		go func() { failed <- server.ServeTLS(ln, "", "") }()
-	}
-	select {
-	case err := <-failed:
-		return fmt.Errorf("cannot serve the agent's API: %w", err)
-	case <-ctx.Done():
-	}
-	// Who has been let in is served, and who asks for long is not waited for.
-	parting, cancel := context.WithTimeout(context.WithoutCancel(ctx), partingTime)
-	defer cancel()
-	if server.Shutdown(parting) == nil {
-		return nil
-	}
-	if err := server.Close(); err != nil && !errors.Is(err, http.ErrServerClosed) {
-		return fmt.Errorf("cannot close the agent's API: %w", err)
-	}
-	return nil
+	return a.api.Serve(ctx, addresses, mux)
 }
 
-// newHTTPServer limits how long a caller may take to ask, whether a handler reads all of that or not. Answers take what they need.
-func newHTTPServer(h http.Handler) *http.Server {
-	return &http.Server{Handler: h, ReadHeaderTimeout: 5 * time.Second, ReadTimeout: requestPatience, IdleTimeout: time.Minute}
+// newAPI has the certificates of the node whose files are in etc, whichever that is at the time.
+func newAPI(etc string) *agent.Server {
+	return &agent.Server{Listen: func(ctx context.Context, address string) (net.Listener, error) {
+		config, err := agentTLS(etc)
+		if err != nil {
+			return nil, err
+		}
+		ln, err := (&net.ListenConfig{}).Listen(ctx, "tcp", address)
+		if err != nil {
+			return nil, err
+		}
+		return tls.NewListener(ln, config), nil
+	}}
 }
 
 // counted keeps count of the requests that change something: an agent does not end of its own accord before they have. A worker's
@@ -101,6 +78,17 @@ func (a *Agent) serves() int32 {
 		n += a.server.joins.Load()
 	}
 	return n
+}
+
+// changePatience is how long a node keeps its turn for a change that it serves. Balancers spare its API server for longer.
+const changePatience = 20 * time.Second
+
+// makeWay ends the agent in its turn. Its API server takes seconds to lose its clients: a join or a removal
+// that has begun meanwhile is served to its end first.
+func (a *Agent) makeWay(ctx context.Context) {
+	a.freeAPI(ctx)
+	await(ctx, changePatience, func() bool { return a.serves() == 0 })
+	a.readAgain()
 }
 
 // membersAPI is what agents and administrators may ask.
@@ -237,59 +225,6 @@ func readAgentTLS(etc string) (*tls.Config, error) {
 	}
 	return pki.ServerTLS(files["agent-ca.crt"], pki.Pair{Cert: files["agent.crt"], Key: files["agent.key"]})
 }
-
-// doors are the sockets that a machine's agents listen on, one after the other.
-// An agent that is made anew from changed files takes them over, so that nobody
-// finds them closed: who comes in between waits to be accepted.
-type doors struct{ open map[string]*door }
-
-// listen opens those of the addresses (host:port) that are not open yet, and
-// closes all others.
-func (d *doors) listen(ctx context.Context, addresses []string) ([]net.Listener, error) {
-	kept := map[string]*door{}
-	var list []net.Listener
-	for _, address := range addresses {
-		entry := d.open[address]
-		if entry == nil {
-			ln, err := (&net.ListenConfig{}).Listen(ctx, "tcp", address)
-			if err != nil {
-				return nil, errors.Join(err, closeAll(kept))
-			}
-			entry = &door{ln.(*net.TCPListener)} //nolint:forcetypeassert // that is what "tcp" gives
-		}
-		if err := entry.SetDeadline(time.Time{}); err != nil {
-			return nil, errors.Join(err, closeAll(kept))
-		}
-		delete(d.open, address)
-		kept[address] = entry
-		list = append(list, entry)
-	}
-	err := closeAll(d.open)
-	d.open = kept
-	return list, err
-}
-
-// close closes all.
-func (d *doors) close() error {
-	err := closeAll(d.open)
-	d.open = nil
-	return err
-}
-
-func closeAll(open map[string]*door) error {
-	var errs []error
-	for _, entry := range open {
-		errs = append(errs, entry.TCPListener.Close())
-	}
-	return errors.Join(errs...)
-}
-
-// door is a socket that stays open when a server that uses it is closed: that
-// only ends its waiting for callers.
-type door struct{ *net.TCPListener }
-
-// Close makes Accept return.
-func (d *door) Close() error { return d.SetDeadline(time.Unix(1, 0)) }
 
 // wasRemoved tells whether somebody has removed this node, which cluster.yaml does not have as it is. Etcd may also have been
 // restored from a snapshot that is older: then the node goes on, since it may be one of those that are left.

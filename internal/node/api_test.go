@@ -10,6 +10,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"kuorum/internal/agent"
@@ -142,5 +143,20 @@ func TestWhatKeepsAnAgentFromItsTurn(t *testing.T) {
 		if during != test.want || a.serves() != 0 {
 			t.Errorf("%+v: serves %d changes, and %d afterwards", test, during, a.serves())
 		}
+	}
+}
+
+// TestTurnWaitsForAChange: one that has begun since the turn was taken is not cut off, unless it has no end.
+func TestTurnWaitsForAChange(t *testing.T) {
+	for takes, want := range map[time.Duration]time.Duration{10 * time.Second: 10 * time.Second, time.Hour: changePatience} {
+		synctest.Test(t, func(t *testing.T) {
+			a, begun := &Agent{reread: make(chan struct{}, 1)}, time.Now()
+			a.changes.Add(1)
+			time.AfterFunc(takes, func() { a.changes.Add(-1) })
+			go a.makeWay(t.Context())
+			if <-a.reread; time.Since(begun).Truncate(time.Second) != want {
+				t.Errorf("beside a change of %v the agent ends after %v", takes, time.Since(begun))
+			}
+		})
 	}
 }

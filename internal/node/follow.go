@@ -314,8 +314,7 @@ func (a *Agent) takeTurns(ctx context.Context) {
 				a.options.Log.Error("cannot replace what is outdated", "error", err)
 				continue
 			}
-			a.freeAPI(ctx)
-			a.readAgain()
+			a.makeWay(ctx)
 			return
 		}
 		if waits != last {

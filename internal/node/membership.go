@@ -19,12 +19,8 @@ import (
 	"kuorum/internal/relocation"
 )
 
-const (
-	// maxRequest bounds what a caller may send, requestPatience how long that
-	// may take: some of them are strangers.
-	maxRequest      = 1 << 20
-	requestPatience = 10 * time.Second
-)
+// maxRequest bounds what a caller may send: some of them are strangers.
+const maxRequest = 1 << 20
 
 // joinAPI is for machines that have a token and no certificate yet.
 func (s *server) joinAPI(mux *http.ServeMux) {

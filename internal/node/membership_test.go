@@ -18,6 +18,7 @@ import (
 	"os/exec"
 	"slices"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"testing/synctest"
@@ -416,6 +417,7 @@ func TestLeaveAnswersFirst(t *testing.T) {
 // TestSlowStrangers: who sends a request without end is cut off, whether that is read or not, and one that
 // takes long to answer is not.
 func TestSlowStrangers(t *testing.T) {
+	const requestPatience = 10 * time.Second
 	slow := serve(func(r *http.Request, _ membership.Request) (nothing, error) {
 		<-time.After(10 * requestPatience)
 		return nothing{}, r.Context().Err()
@@ -449,9 +451,14 @@ func askRaw(t *testing.T, h http.Handler, request string) (said string, after ti
 	t.Helper()
 	ours, theirs := net.Pipe()
 	defer func() { _ = theirs.Close() }()
-	server, begin := newHTTPServer(h), time.Now()
-	go func() { _ = server.Serve(&oneConn{conn: ours, closed: make(chan struct{})}) }()
-	defer func() { _ = server.Close() }()
+	server := agent.Server{Listen: func(context.Context, string) (net.Listener, error) {
+		open, end := context.WithCancel(t.Context())
+		return &oneConn{conn: ours, closed: open.Done(), end: end}, nil
+	}}
+	var serving sync.WaitGroup
+	serving.Go(func() { _ = errors.Join(server.Serve(t.Context(), []string{"pipe"}, h), server.Close()) })
+	t.Cleanup(serving.Wait)
+	begin := time.Now()
 	_, err := io.WriteString(theirs, request)
 	if err := errors.Join(err, theirs.SetReadDeadline(begin.Add(time.Hour))); err != nil {
 		t.Fatal(err)
@@ -463,7 +470,8 @@ func askRaw(t *testing.T, h http.Handler, request string) (said string, after ti
 // oneConn is a listener of one connection.
 type oneConn struct {
 	conn   net.Conn
-	closed chan struct{}
+	closed <-chan struct{}
+	end    func()
 }
 
 func (l *oneConn) Accept() (net.Conn, error) {
@@ -472,11 +480,11 @@ func (l *oneConn) Accept() (net.Conn, error) {
 		return conn, nil
 	}
 	<-l.closed
-	return nil, errors.New("closed")
+	return nil, net.ErrClosed
 }
 
 func (l *oneConn) Close() error {
-	close(l.closed)
+	l.end()
 	return nil
 }
 

@@ -45,7 +45,7 @@ type startOverError component.InitialCluster
 
 func (startOverError) Error() string { return "this node gets a new etcd member" }
 
-// lastOrder is why the node stops, once its API is closed: an order that was taken until then counts
+// lastOrder is why the node stops, once its agent takes no more requests: an order that was taken until then counts
 // for more than what has ended the agent, since whoever gave it was told that it is carried out.
 func (a *Agent) lastOrder(end error) error {
 	select {
@@ -68,8 +68,8 @@ func (a *Agent) lastOrder(end error) error {
 // which leaves the components running, or until Options.Stop is closed, which
 // stops them.
 func Run(ctx context.Context, options Options) error {
-	var open doors
-	defer func() { _ = open.close() }()
+	api := newAPI(component.EtcDir)
+	defer func() { _ = api.Close() }()
 	for ctx.Err() == nil {
 		disk, err := awaitNode(ctx, options)
 		if err != nil {
@@ -78,7 +78,7 @@ func Run(ctx context.Context, options Options) error {
 		if disk.Spec == nil {
 			return nil
 		}
-		a, err := NewAgent(options, disk, &open)
+		a, err := NewAgent(options, disk, api)
 		if err != nil {
 			return err
 		}
@@ -88,8 +88,8 @@ func Run(ctx context.Context, options Options) error {
 			options.Log.Info("reading the node's files again")
 			continue
 		}
-		if err := open.close(); err != nil {
-			return fmt.Errorf("cannot close the agent's API: %w", err)
+		if err := api.Close(); err != nil {
+			return err
 		}
 		if initial, ok := errors.AsType[startOverError](err); ok {
 			options.Log.Warn("this node gets a new etcd member: the data of the old one is put away", "in", component.VarDir+"/left")

@@ -49,17 +49,19 @@ func astray(t *testing.T, servers net.Addr) *routes {
 		t.Fatal(err)
 	}
 	a.place = findPlace(r.spec, a.machine.Node.Address, have)
-	a.doors = &doors{open: map[string]*door{}}
+	listeners := map[string]net.Listener{}
 	for _, address := range append([]string{"127.0.0.1"}, a.place.addresses...) {
-		ln, err := net.ListenTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)}) // others may use the agents' port
+		ln, err := newAPI(a.etc).Listen(t.Context(), "127.0.0.1:0") // others may use the agents' port
 		if err != nil {
 			t.Fatal(err)
 		}
-		a.doors.open[net.JoinHostPort(address, strconv.Itoa(agent.Port))] = &door{ln}
+		t.Cleanup(func() { _ = ln.Close() }) // the agent may never run
+		listeners[net.JoinHostPort(address, strconv.Itoa(agent.Port))] = ln
 		r.url = "https://" + ln.Addr().String()
 	}
+	a.api = &agent.Server{Listen: func(_ context.Context, address string) (net.Listener, error) { return listeners[address], nil }}
 	t.Cleanup(func() {
-		if err := a.doors.close(); err != nil {
+		if err := a.api.Close(); err != nil {
 			t.Error(err)
 		}
 	})
@@ -80,7 +82,7 @@ func astray(t *testing.T, servers net.Addr) *routes {
 	return r
 }
 
-// closing is closed when the API lets nobody in any more: that ends connections that are idle.
+// closing is closed when the agent takes no more requests: that ends connections that are idle.
 func (r *routes) closing(t *testing.T) <-chan struct{} {
 	t.Helper()
 	config, err := pki.ClientTLS(r.set.Agents.Pair().Cert, r.own, "127.0.0.1")
@@ -155,6 +157,44 @@ func orderAtTheEnd(t *testing.T, end func(a *Agent, stop, quit func()), removed 
 	initial, over := errors.AsType[startOverError](err)
 	if removed && !errors.Is(err, errRemoved) || !removed && (!over || component.InitialCluster(initial) != want) {
 		t.Errorf("it ends with %v", err)
+	}
+}
+
+// TestAskedBetweenTwoAgents: a node that takes its turn is not taken for one that is off, also when somebody holds
+// a connection with it and says nothing, as Go's clients do with one that they have not needed after all.
+func TestAskedBetweenTwoAgents(t *testing.T) {
+	t.Parallel()
+	r := astray(t, &net.TCPAddr{})
+	a, stop, ended := r.agent, make(chan struct{}), make(chan error, 1)
+	a.options.Stop, a.reread = stop, make(chan struct{}, 1)
+	go func() { ended <- errors.Join(a.Run(t.Context()), a.Run(t.Context())) }()
+	dial := func(ctx context.Context, _ string) (net.Conn, error) {
+		return (&net.Dialer{}).DialContext(ctx, "tcp", strings.TrimPrefix(r.url, "https://"))
+	}
+	spare, err := dial(t.Context(), "")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = spare.Close() }()
+	config, err := pki.ClientTLS(r.set.Agents.Pair().Cert, r.own, "")
+	if err != nil {
+		t.Fatal(err)
+	}
+	ask := func() error {
+		return agent.NewClient(config, dial).Call(t.Context(), "127.0.0.1", "/v1/health", nil, nil)
+	}
+	closing := r.closing(t)
+	a.readAgain()
+	<-closing
+	if err := ask(); err != nil {
+		t.Errorf("between the two: %s", agent.Explain(err))
+	}
+	close(stop)
+	if err := <-ended; !errors.Is(err, errReread) {
+		t.Errorf("they end with %v", err)
+	}
+	if err := ask(); err == nil || !strings.Contains(agent.Explain(err), "stopping the node") {
+		t.Errorf("after the last: %v", err)
 	}
 }
 
