@@ -13,6 +13,7 @@ import (
 	"kuorum/internal/cluster"
 	"kuorum/internal/component"
 	"kuorum/internal/doctor"
+	"kuorum/internal/pause"
 	"kuorum/internal/pki"
 	"kuorum/internal/step"
 )
@@ -22,6 +23,8 @@ const (
 	// admitPatience covers the time that a server waits for etcd to settle.
 	admitPatience = settle + 10*time.Second
 	checkPatience = 15 * time.Second
+	// silentFor is how long servers are asked again. The line that people paste names one, whose agent may start anew just then.
+	silentFor = 8 * time.Second
 )
 
 // Joiner makes this machine a node of a cluster.
@@ -117,7 +120,7 @@ func (j *Joiner) checkWays(ctx context.Context) error {
 		return err
 	}
 	defer b.quench()
-	if err := j.ask(ctx, b.nonce); err != nil {
+	if err := j.askPatiently(ctx, b.nonce, silentFor); err != nil {
 		return err
 	}
 	if j.Node.Role.RunsPods() {
@@ -126,6 +129,17 @@ func (j *Joiner) checkWays(ctx context.Context) error {
 		}
 	}
 	return reachAll(ctx, j.Node.Role, j.plan, restartPatience)
+}
+
+// askPatiently is ask, begun again for that long while nobody answers. The question changes nothing.
+func (j *Joiner) askPatiently(ctx context.Context, nonce string, patience time.Duration) error {
+	for end := time.Now().Add(patience); ; {
+		err := j.ask(ctx, nonce)
+		problem, ok := errors.AsType[*cluster.Problem](err)
+		if !ok || problem.ExitCode() != cluster.ExitNoQuorum || time.Now().After(end) || !pause.For(ctx, knockAgain) {
+			return err
+		}
+	}
 }
 
 // ask puts the question to one server after the other. What one refuses, the

@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -109,6 +110,26 @@ func TestAsk(t *testing.T) {
 	wants(t, j.ask(t.Context(), "n"), cluster.ExitRefused, "another cluster, or somebody in between")
 	j.Pin = "sha256:0"
 	wants(t, j.ask(t.Context(), "n"), cluster.ExitUsage, "the pin of the authority cannot be used")
+}
+
+// TestSilentServerIsAskedAgain: but not for ever, and not one that has refused.
+func TestSilentServerIsAskedAgain(t *testing.T) {
+	t.Parallel()
+	v := newVillage(t)
+	var asked atomic.Int32
+	v.serve(t, "cp2", CheckPath, func(json.RawMessage) (any, error) {
+		if asked.Add(1) == 1 {
+			panic(http.ErrAbortHandler) // hangs up
+		}
+		return nil, refusedToken("because")
+	})
+	j := v.joiner("cp2")
+	j.Node.Address = loopbackNet() + "9"
+	wants(t, j.checkWays(t.Context()), cluster.ExitRefused, "because")
+	if asked.Load() != 2 {
+		t.Errorf("it is asked %d times", asked.Load())
+	}
+	wants(t, v.joiner("cp1").askPatiently(t.Context(), "n", knockAgain), cluster.ExitNoQuorum, "its agent does not run")
 }
 
 func TestCheckMachine(t *testing.T) {
