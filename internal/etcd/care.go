@@ -2,7 +2,9 @@ package etcd
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -54,6 +56,60 @@ func (c *Client) Defragment(ctx context.Context) error {
 		p.Exit = cluster.ExitNoQuorum
 	}
 	return p
+}
+
+// errIncomparable is of hashes that cover different revisions.
+var errIncomparable = errors.New("it was compacted meanwhile")
+
+// Compare sorts voters by their data at the cluster's newest revision: the names of those with the same hash are one group,
+// and all is well if there is just one. Each reads its whole database for it and commits nothing meanwhile, so they are asked one
+// after the other. It fails unless all answer, and during the alarm CORRUPT.
+func (c *Client) Compare(ctx context.Context, voters []cluster.EtcdMember) (groups [][]string, err error) {
+	for range maxTries {
+		if groups, err = c.compare(ctx, voters); !errors.Is(err, errIncomparable) {
+			break
+		}
+	}
+	return groups, err
+}
+
+func (c *Client) compare(ctx context.Context, voters []cluster.EtcdMember) (groups [][]string, err error) {
+	revision, err := c.Revision(ctx)
+	if err != nil {
+		return nil, err
+	}
+	var hashes []*pb.HashKVResponse // of the groups
+	for _, v := range voters {
+		hash, err := c.hash(ctx, v, revision)
+		if err != nil && is(err, rpctypes.ErrGRPCCompacted) || err == nil && len(hashes) > 0 && hash.CompactRevision != hashes[0].CompactRevision {
+			err = errIncomparable
+		}
+		if err != nil {
+			return nil, fmt.Errorf("cannot compare the data of etcd member %s: %w", v.Name, err)
+		}
+		at := slices.IndexFunc(hashes, func(h *pb.HashKVResponse) bool { return h.Hash == hash.Hash })
+		if at < 0 {
+			at, hashes, groups = len(hashes), append(hashes, hash), append(groups, nil)
+		}
+		groups[at] = append(groups[at], v.Name)
+	}
+	return groups, nil
+}
+
+func (c *Client) hash(ctx context.Context, voter cluster.EtcdMember, revision int64) (*pb.HashKVResponse, error) {
+	if len(voter.ClientURLs) == 0 {
+		return nil, errors.New("it has never started")
+	}
+	own, err := c.At(voter.ClientURLs[0])
+	if err != nil {
+		return nil, err
+	}
+	defer func() { _ = own.Close() }() // nothing was written
+	// A linearizable read returns when the member has caught up.
+	if _, err := own.Revision(ctx); err != nil {
+		return nil, err
+	}
+	return own.members[0].maintenance().HashKV(ctx, &pb.HashKVRequest{Revision: revision})
 }
 
 // Alarms lists the alarms that a quorum agrees on, in the order of members.

@@ -3,8 +3,14 @@ package etcd
 import (
 	"context"
 	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
 	"slices"
+	"strconv"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -106,5 +112,62 @@ func TestInterruptedQuestions(t *testing.T) {
 func TestDialNeedsAnEndpoint(t *testing.T) {
 	if _, err := Dial(Config{}); err == nil {
 		t.Error("dialled nobody")
+	}
+}
+
+// TestCompare: members are never said to differ for being written to and compacted; one byte makes them.
+func TestCompare(t *testing.T) {
+	t.Parallel()
+	servers := startCluster(t, 3, "--unsafe-no-fsync")
+	c, ctx := dialTo(t, nil, servers...), within(t, 4*patience)
+	const marker = "a value that one disk gets wrong"
+	put(t, c, "marker", marker)
+	var voters []cluster.EtcdMember
+	for i, s := range servers {
+		voters = append(voters, cluster.EtcdMember{Name: strconv.Itoa(i), ClientURLs: []string{s.client}})
+	}
+	for range 30 {
+		var beside sync.WaitGroup
+		beside.Go(func() { churn(ctx, c) })
+		if groups, err := c.Compare(ctx, voters); len(groups) != 1 && !errors.Is(err, errIncomparable) {
+			t.Errorf("sound members are %v, %v", groups, err)
+		}
+		beside.Wait()
+	}
+	put(t, c, "k", "v")                                // of the revision of a compaction etcd tells the hash that it has made then
+	waitFor(t, "the damage to be seen", func() error { // etcd may move the page just then
+		damage(t, filepath.Join(servers[1].dir, "data/member/snap/db"), marker)
+		if groups, err := c.Compare(ctx, voters); fmt.Sprint(groups) != "[[0 2] [1]]" {
+			return errors.Join(err, fmt.Errorf("they are %v", groups))
+		}
+		return nil
+	})
+	servers[1].kill()
+	if groups, err := c.Compare(ctx, voters); err == nil {
+		t.Errorf("without one of them they are %v", groups)
+	}
+}
+
+// churn writes, deletes and compacts, as far as it can.
+func churn(ctx context.Context, c *Client) {
+	for _, value := range [][]byte{{1}, {2}, nil} {
+		_, _ = c.Commit(ctx, "write", Change{Key: "k", Value: value, Always: true})
+	}
+	if revision, err := c.Revision(ctx); err == nil {
+		_, _ = c.Compact(ctx, revision)
+	}
+}
+
+// damage changes the first byte of each marker in a file, and writes nothing else.
+func damage(t *testing.T, path, marker string) {
+	t.Helper()
+	data, err := os.ReadFile(path)
+	mustDo(t, err)
+	file, err := os.OpenFile(path, os.O_WRONLY, 0)
+	mustDo(t, err)
+	defer file.Close()
+	for _, at := range regexp.MustCompile(marker).FindAllIndex(data, -1) {
+		_, err := file.WriteAt([]byte("!"), int64(at[0]))
+		mustDo(t, err)
 	}
 }

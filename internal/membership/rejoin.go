@@ -10,6 +10,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"time"
 
 	"kuorum/internal/advise"
@@ -37,7 +38,7 @@ const (
 func (s *Service) Rejoin(ctx context.Context, r RejoinRequest) (component.InitialCluster, error) {
 	s.rejoining.Lock()
 	defer s.rejoining.Unlock()
-	node, err := s.MayRejoin(ctx, r)
+	node, err := s.mayGoOn(ctx, r)
 	if err != nil {
 		return component.InitialCluster{}, err
 	}
@@ -50,8 +51,45 @@ func (s *Service) Rejoin(ctx context.Context, r RejoinRequest) (component.Initia
 	return s.addAgain(ctx, node)
 }
 
-// MayRejoin is the node that Rejoin would give a new member now, or why it would not. It changes nothing.
+// MayRejoin is the node whose rebuild may begin now, or why it may not. It changes nothing.
 func (s *Service) MayRejoin(ctx context.Context, r RejoinRequest) (cluster.Node, error) {
+	node, err := s.mayGoOn(ctx, r)
+	if err != nil {
+		return node, err
+	}
+	return node, s.othersAgree(ctx, node)
+}
+
+// comparePatience is for all members to read their databases.
+const comparePatience = 15 * time.Second
+
+// othersAgree refuses while those of whom one will give the new member its data have not all the same. Etcd finds that only with its
+// next compaction, and by then a copy may have made the damage the majority's. Members that cannot be compared keep nobody from being mended.
+func (s *Service) othersAgree(ctx context.Context, node cluster.Node) error {
+	ctx, cancel := context.WithTimeout(ctx, comparePatience)
+	defer cancel()
+	members, err := s.Etcd.Members(ctx)
+	others := slices.DeleteFunc(members, func(m cluster.EtcdMember) bool { return belongs(m, node) })
+	if err != nil || len(others) < 2 {
+		return err
+	}
+	groups, err := s.Etcd.Compare(ctx, others)
+	if err != nil {
+		s.Log.Warn("the other members are not compared before a rebuild", "node", node.Name, "reason", err)
+	}
+	if len(groups) < 2 {
+		return nil
+	}
+	var sides []string
+	for _, names := range groups {
+		sides = append(sides, strings.Join(names, ", "))
+	}
+	return notReplaced(node, "the others have different data ("+strings.Join(sides, " against ")+"), and it might get the damaged one",
+		"mend the damaged one first: docs/findings.md, etcd-corrupt, has the steps")
+}
+
+// mayGoOn is MayRejoin for an order that was taken. That is repeated until it succeeds, so no data is compared for it.
+func (s *Service) mayGoOn(ctx context.Context, r RejoinRequest) (cluster.Node, error) {
 	disk, err := Read(s.Dir) // etcd answers no reads during the alarm
 	if err != nil {
 		return cluster.Node{}, err

@@ -129,6 +129,10 @@ func (l *lab) flippedWhileItRuns(t *testing.T) {
 		}
 		return nil
 	})
+	// There is no alarm yet, unless an API server has compacted just now.
+	if r := try(t, "-c", l.name, "etcd", "rebuild", "cp2"); r.code != 5 || !strings.Contains(r.talk, "cp3") || !strings.Contains(r.talk, "damaged") {
+		t.Errorf("the rebuild of a sound member ends with %d: %s", r.code, r.talk)
+	}
 	l.run(t, "etcd", "compact", "--keep", "0")
 	eventually(t, 2*time.Minute, func() error {
 		if causes := l.status(t).causes(); !slices.Contains(causes, "etcd-corrupt cp3") {
