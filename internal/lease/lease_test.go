@@ -232,3 +232,24 @@ func TestReleaseMeetsOthers(t *testing.T) {
 		})
 	}
 }
+
+// TestLatest: of deaths that nobody can be told of, the last is kept for as long as that takes.
+func TestLatest(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
+		defer cancel()
+		begun, ended := time.Now(), make(chan time.Duration)
+		died := Latest(cluster.LeaderElection{LeaseDuration: cluster.Duration(15 * time.Second)}, func(ctx context.Context, _ time.Time) {
+			<-ctx.Done()
+			ended <- time.Since(begun)
+		})
+		for i := range 3 {
+			time.AfterFunc(time.Duration(i)*time.Minute, func() { died(ctx, time.Now()) })
+		}
+		for _, want := range []time.Duration{75 * time.Second, 135 * time.Second, time.Hour} {
+			if got := <-ended; got != want {
+				t.Errorf("one is given up after %v, want %v", got, want)
+			}
+		}
+	})
+}

@@ -44,7 +44,7 @@ func (a *Agent) mourn(processes []supervise.Process) []supervise.Process {
 	elections := a.machine.Spec.Elections()
 	for i, p := range processes {
 		if e, ok := elections[p.Name]; ok {
-			processes[i].Died = func(ctx context.Context, at time.Time) { a.releaseLease(ctx, p.Name, e, at) }
+			processes[i].Died = lease.Latest(e, func(ctx context.Context, at time.Time) { a.releaseLease(ctx, p.Name, e, at) })
 		}
 	}
 	return processes
@@ -54,19 +54,13 @@ func (a *Agent) releaseLease(ctx context.Context, program string, e cluster.Lead
 	if !a.joined() {
 		return // the machine whose name and place this one takes may live still
 	}
-	limited, cancel := context.WithCancel(ctx)
-	defer cancel()
-	go func() { // a lease runs out for those who have read it: after a cold start, from when there is an API
-		_ = a.supervisor.Wait(limited, "endpoint") // or it is over anyway
-		time.AfterFunc(time.Duration(e.LeaseDuration), cancel)
-	}()
-	why, err := lease.Release(limited, a.server.leases, e, lease.Death{Host: a.machine.Node.Name, At: died})
+	why, err := lease.Release(ctx, a.server.leases, e, lease.Death{Host: a.machine.Node.Name, At: died})
 	switch {
 	case err != nil && ctx.Err() == nil:
 		a.options.Log.Info("the lease of a dead component is left to run out", "component", program, "reason", err)
 	case err == nil && why == "":
 		a.options.Log.Info("the lease of a dead component is released", "component", program)
-		a.explain(limited, program, e, fmt.Sprintf("%s of %s died, and its agent gave the lease up", program, a.machine.Node.Name))
+		a.explain(ctx, program, e, fmt.Sprintf("%s of %s died, and its agent gave the lease up", program, a.machine.Node.Name))
 	case err == nil:
 		a.options.Log.Debug("the lease of a dead component is left alone", "component", program, "reason", why)
 	}

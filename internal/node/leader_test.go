@@ -93,24 +93,14 @@ func written(t *testing.T, a *Agent) (changes []history.Change) {
 	return changes
 }
 
-// beforeAnyAPI is the supervisor of a node whose balancer has not reached an API server yet.
-func beforeAnyAPI(t *testing.T) *supervise.Supervisor {
-	t.Helper()
-	s, err := supervise.New(t.TempDir(), slog.New(slog.DiscardHandler), []supervise.Process{{Name: "endpoint", Path: "/bin/true"}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	return s
-}
-
-// TestLeaseIsReleasedAfterAColdStart: the server that has led is back an hour before the others.
-func TestLeaseIsReleasedAfterAColdStart(t *testing.T) {
+// TestLeaseIsReleasedHoweverLate: the server that has led is back an hour before the others, or has been on all the time.
+func TestLeaseIsReleasedHoweverLate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		e := &election{holder: "cp1_x", at: time.Now().Add(-time.Minute), opens: time.Now().Add(time.Hour)}
 		var log bytes.Buffer
 		a := testAgent(&log)
 		a.machine.Node.Name, a.complete, a.book = "cp1", make(chan struct{}), testBook(t, "cp1")
-		a.server, a.supervisor = &server{leases: e}, beforeAnyAPI(t)
+		a.server = &server{leases: e}
 		close(a.complete)
 		a.releaseLease(t.Context(), cluster.SchedulerName, cluster.DefaultElection(cluster.SchedulerName), time.Now())
 		if late := time.Since(e.opens); e.of() != "" || late > 2*time.Second {
@@ -139,7 +129,7 @@ func TestMourn(t *testing.T) {
 			t.Errorf("%s is mourned on a node that is no server", p.Name)
 		}
 	}
-	a.server, a.supervisor = &server{leases: e}, beforeAnyAPI(t)
+	a.server = &server{leases: e}
 	processes := a.mourn(list())
 	if processes[0].Died != nil || processes[1].Died == nil || processes[2].Died == nil {
 		t.Fatal("the wrong processes are mourned")
