@@ -9,6 +9,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"slices"
 	"strconv"
 	"time"
 
@@ -17,6 +18,7 @@ import (
 	"go.uber.org/zap"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/backoff"
+	"google.golang.org/grpc/connectivity"
 
 	"kuorum/internal/cluster"
 )
@@ -113,6 +115,14 @@ func (c *Client) Close() error {
 		failed = append(failed, m.client.Close())
 	}
 	return errors.Join(failed...)
+}
+
+// Unreachable tells that the last attempt to connect has failed with every member. It asks nobody, and does not block.
+// Once a question was put, attempts go on by themselves.
+func (c *Client) Unreachable() bool {
+	return !slices.ContainsFunc(c.members, func(m member) bool {
+		return m.client.ActiveConnection().GetState() != connectivity.TransientFailure
+	})
 }
 
 // maintenance asks past clientv3, whose calls wait for a connection until the

@@ -227,3 +227,26 @@ func TestLooks(t *testing.T) {
 		t.Errorf("without a quorum: %+v", looks)
 	}
 }
+
+// TestUnreachable: only when all members are, and no longer than that, whether anybody asks them or not.
+func TestUnreachable(t *testing.T) {
+	t.Parallel()
+	s := startCluster(t, 1)[0]
+	c := dialTo(t, nil, s, newServer(t, "never started"))
+	put(t, c, "k", "v")
+	if c.Unreachable() {
+		t.Error("it is, although one member answers")
+	}
+	await := func(want bool) {
+		waitFor(t, "the client to notice", func() error {
+			if c.Unreachable() != want {
+				return fmt.Errorf("unreachable is not %v", want)
+			}
+			return nil
+		})
+	}
+	s.kill()
+	await(true)
+	s.start(t, "new", s)
+	await(false)
+}

@@ -312,21 +312,18 @@ func (a *Agent) keepMarks(ctx context.Context) {
 // lookAtMember is what the node's member says, and the process that has said so; 0
 // if that is not known.
 func (a *Agent) lookAtMember(ctx context.Context) (int, cluster.EtcdStatus) {
-	before := a.etcdProcess()
+	before := a.processOf("etcd")
 	status := a.member.etcd.Status(ctx)
-	if a.etcdProcess() != before {
+	if a.processOf("etcd") != before {
 		return 0, status
 	}
 	return before, status
 }
 
-func (a *Agent) etcdProcess() int {
-	for _, s := range a.supervisor.States() {
-		if s.Name == "etcd" {
-			return s.PID
-		}
-	}
-	return 0
+// processOf is 0 for a component that does not run.
+func (a *Agent) processOf(name string) int {
+	pid, _ := a.supervisor.Runs(name)
+	return pid
 }
 
 // marker notes how far a member is: in a file, and in etcd for the case that the

@@ -24,6 +24,7 @@ import (
 	"kuorum/internal/lease"
 	"kuorum/internal/lull"
 	"kuorum/internal/membership"
+	"kuorum/internal/outage"
 	"kuorum/internal/pause"
 	"kuorum/internal/pki"
 	"kuorum/internal/supervise"
@@ -249,6 +250,15 @@ func (a *Agent) standAside(ctx context.Context) {
 			a.options.Log.Warn("this member of etcd does not stand aside", "error", err)
 		}
 	}
+}
+
+// watchOutages has this server's API server start anew when its etcd is back after long.
+func (a *Agent) watchOutages(ctx context.Context) {
+	const name = "kube-apiserver"
+	outage.Watch{
+		Etcd: a.server.etcd, Process: func() int { return a.processOf(name) }, Log: a.options.Log,
+		Restart: func(ctx context.Context) error { return a.supervisor.Restart(ctx, name, nil) },
+	}.Run(ctx)
 }
 
 // yieldEtcd gives the lead of etcd, if it is here, to a voter at one of these addresses; why is written down, and logged at that level.

@@ -31,6 +31,7 @@ func TestTwoOfThreeServersOff(t *testing.T) {
 		l.run(t, "lab", "start", "cp1")
 		l.awaitReady(t)
 	})
+	over := l.outage(t, "cp3")
 	for _, name := range []string{"cp1", "cp2"} {
 		l.run(t, "lab", "stop", "--power", "--force-quorum-loss", name)
 	}
@@ -59,7 +60,7 @@ func TestTwoOfThreeServersOff(t *testing.T) {
 	if r := try(t, on("create", "configmap", "during", "--from-literal=a=b", "--request-timeout=60s")...); r.code == 0 || time.Since(begin) > refused || r.talk == "" {
 		t.Errorf("a write ended with %d after %v: %s", r.code, time.Since(begin), r.talk)
 	}
-	l.run(t, "lab", "start", "--wait=false", "cp2")
+	over(func() { l.run(t, "lab", "start", "--wait=false", "cp2") })
 	eventually(t, 90*time.Second, func() error {
 		// One that was given up may have been written all the same.
 		if r := try(t, on("create", "configmap", "after", "--from-literal=a=b")...); r.code != 0 && !strings.Contains(r.talk, "already exists") {
@@ -68,6 +69,32 @@ func TestTwoOfThreeServersOff(t *testing.T) {
 		return nil
 	})
 	l.kubectl(t, "delete", "configmap", "after")
+}
+
+// outage is called before a server loses etcd. over lets that last until its agent calls it long, ends it
+// by mend, and waits until another API server is ready there.
+func (l *lab) outage(t *testing.T, server string) (over func(mend func())) {
+	t.Helper()
+	warnings := func() int { return strings.Count(l.run(t, "logs", server, "agent"), "etcd is out for long") }
+	old, before := l.pids(t, server)["kube-apiserver"], warnings()
+	return func(mend func()) {
+		t.Helper()
+		patiently(t, 90*time.Second, func() error {
+			if warnings() == before {
+				return errors.New("the agent has not noticed the outage")
+			}
+			return nil
+		})
+		mend()
+		patiently(t, 90*time.Second, func() error {
+			for _, c := range l.answering(t, server).Agent.Components {
+				if c.Name == "kube-apiserver" && (c.PID == old || c.Phase != "ready") {
+					return fmt.Errorf("the API server was process %d, and is %+v", old, c)
+				}
+			}
+			return nil
+		})
+	}
 }
 
 // TestComponentThatDiesEverySecond: it is started again with pauses, the status

@@ -172,7 +172,7 @@ func TestExternalEtcd(t *testing.T) {
 	before := l.asTheyRunIt(t)
 	l.kubectl(t, "create", "configmap", "theirs", "--from-literal=k=v")
 
-	t.Run("one of theirs dies, then another", func(t *testing.T) { l.losesTheirs(t, e) })
+	t.Run("theirs die one by one", func(t *testing.T) { l.losesTheirs(t, e) })
 	t.Run("nothing of theirs is changed", func(t *testing.T) {
 		for _, args := range [][]string{
 			{"remove", "m1"},
@@ -214,7 +214,7 @@ func TestExternalEtcd(t *testing.T) {
 	}
 }
 
-// losesTheirs kills a follower, then another member, and starts both again.
+// losesTheirs kills a follower, then another member, then the last, and starts them again when that has lasted for long.
 func (l *lab) losesTheirs(t *testing.T, e *theirs) {
 	leader := l.etcd(t).Leader
 	followers := slices.DeleteFunc([]string{"m1", "m2", "m3"}, func(name string) bool { return name == leader })
@@ -227,6 +227,7 @@ func (l *lab) losesTheirs(t *testing.T, e *theirs) {
 	}
 	w.goesOn(t)
 	end()
+	over := l.outage(t, "cp1")
 	e.kill(followers[1])
 	eventually(t, noticed, func() error {
 		s := l.status(t)
@@ -241,7 +242,8 @@ func (l *lab) losesTheirs(t *testing.T, e *theirs) {
 		}
 		return nil
 	})
-	e.start(t, followers...)
+	e.kill(leader)
+	over(func() { e.start(t, "m1", "m2", "m3") })
 	l.awaitEtcd(t, "healthy")
 	l.awaitReady(t)
 }
