@@ -6,6 +6,7 @@ import (
 	"net/netip"
 	"net/url"
 	"slices"
+	"sync"
 	"time"
 
 	"kuorum/internal/cluster"
@@ -21,11 +22,16 @@ const (
 	// restFactor keeps looking to two hundredths of a processor on a machine with very
 	// many connections.
 	restFactor = 50
+	// goneAfter is etcd's own limit for a stream on which nothing comes (rafthttp.DefaultConnReadTimeout), which it does not keep.
+	goneAfter = 5 * time.Second
 )
 
 // LinkWatch sees that the way from a member to the others comes and goes. A leader with
 // such a link stops all writes again and again, and may do so for ever: the followers
 // wait for longer than each break lasts, so that none of them is elected.
+//
+// It also ends the member's connections with one that is gone, so that it dials again. On the old
+// ones it would hear of that one only when TCP tries next, as long after a break as that has lasted (ADR 0059).
 type LinkWatch struct {
 	Port     uint16              // of members among themselves
 	Others   func() []netip.Addr // members, without this one
@@ -33,6 +39,8 @@ type LinkWatch struct {
 	// Flaps is called when a quorum has just been found again, with those that answer.
 	Flaps func(ctx context.Context, reached []netip.Addr)
 	Log   *slog.Logger
+
+	unable sync.Once // it was logged that connections cannot be ended
 }
 
 // Run looks twice in Patience until ctx ends, and a minute later where the kernel does not tell.
@@ -47,6 +55,7 @@ func (w *LinkWatch) Run(ctx context.Context) {
 			rest = time.Minute
 		} else {
 			w.judge(ctx, &seen, began, silences)
+			w.hangUp(silences)
 		}
 		if !pause.For(ctx, rest) {
 			return
@@ -63,6 +72,23 @@ func (w *LinkWatch) judge(ctx context.Context, seen *flaps, now time.Time, silen
 	// Of two members each is at an end of the same link.
 	if seen.see(now, len(reached)+1 >= cluster.Quorum(len(others)+1)) && len(others) > 1 {
 		w.Flaps(ctx, reached)
+	}
+}
+
+func (w *LinkWatch) hangUp(silences map[netip.Addr]time.Duration) {
+	after := max(goneAfter, 2*w.Patience)
+	for peer, silence := range silences {
+		if silence < after {
+			continue
+		}
+		switch n, err := host.ResetSilent(w.Port, peer, after); {
+		case err != nil:
+			w.unable.Do(func() {
+				w.Log.Warn("after a partition members of etcd may take two minutes to hear each other", "error", err)
+			})
+		case n > 0:
+			w.Log.Info("connections with a silent member of etcd were ended", "peer", peer, "connections", n)
+		}
 	}
 }
 

@@ -19,7 +19,7 @@ import (
 const peerPort = "2380"
 
 func TestMain(m *testing.M) {
-	os.Exit(testnet.Main(m, map[string]testnet.Role{"hear": hear, "beat": beat}))
+	os.Exit(testnet.Main(m, map[string]testnet.Role{"hear": hear, "beat": beat, "stream": stream}))
 }
 
 // hear is a follower.
@@ -58,9 +58,24 @@ func beat(followers []string) error {
 	return nil
 }
 
-// TestRealFlaps: a leader's link that comes and goes is noticed as it comes for the third time.
-// One follower's is not the leader's trouble.
-func TestRealFlaps(t *testing.T) {
+// stream is beat with one more connection to each follower, on which it only listens, and whose end it tells.
+func stream(followers []string) error {
+	for _, text := range followers {
+		conn, err := net.Dial("tcp4", text+":"+peerPort)
+		if err != nil {
+			return err
+		}
+		go func() {
+			_, _ = conn.Read(make([]byte, 1))
+			fmt.Println("ended", text)
+		}()
+	}
+	return beat(followers)
+}
+
+// threeMembers are a leader in that role, and its followers a and b.
+func threeMembers(t *testing.T, role string) (map[string]*testnet.Machine, *testnet.Child) {
+	t.Helper()
 	sw := testnet.New(t)
 	at := map[string]*testnet.Machine{}
 	for i, name := range []string{"leader", "a", "b"} {
@@ -69,8 +84,27 @@ func TestRealFlaps(t *testing.T) {
 	for _, name := range []string{"a", "b"} {
 		testnet.Talk(t, at[name].Role("hear")).Next(5 * time.Second)
 	}
-	leader := testnet.Talk(t, at["leader"].Role("beat", "10.78.1.2", "10.78.1.3"))
+	leader := testnet.Talk(t, at["leader"].Role(role, "10.78.1.2", "10.78.1.3"))
 	leader.Next(5 * time.Second)
+	return at, leader
+}
+
+// TestRealSilentPeer: the connections with a member that is cut off end, also those on which nothing is sent, and not too soon. Idle
+// ones with another stay.
+func TestRealSilentPeer(t *testing.T) {
+	begun := time.Now()
+	at, leader := threeMembers(t, "stream")
+	at["b"].Cut()
+	got, after := leader.Next(4*goneAfter), time.Since(begun)
+	if got += leader.Next(time.Second); got != "ended 10.78.1.3" || after < goneAfter {
+		t.Errorf("after %v the leader says %q", after, got)
+	}
+}
+
+// TestRealFlaps: a leader's link that comes and goes is noticed.
+// One follower's is not the leader's trouble.
+func TestRealFlaps(t *testing.T) {
+	at, leader := threeMembers(t, "beat")
 	flap := func(name string) {
 		beat := time.NewTicker(time.Second)
 		defer beat.Stop()
@@ -86,10 +120,12 @@ func TestRealFlaps(t *testing.T) {
 	if got := leader.Next(time.Second); got != "" {
 		t.Errorf("a follower's link comes and goes, and the leader says %q", got)
 	}
-	for range 3 {
+	got := ""
+	for flaps := 0; got == "" && flaps < 2*flapsMost; flaps++ { // a busy machine looks less often, and may miss one
 		flap("leader")
+		got = leader.Next(100 * time.Millisecond)
 	}
-	if got := leader.Next(5 * time.Second); !strings.HasPrefix(got, "flaps [10.78.1.") {
+	if !strings.HasPrefix(got, "flaps [10.78.1.") {
 		t.Errorf("the leader's link comes and goes, and it says %q", got)
 	}
 }

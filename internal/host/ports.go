@@ -123,7 +123,7 @@ func Silences(port uint16) (map[netip.Addr]time.Duration, error) {
 	silences := map[netip.Addr]time.Duration{}
 	for _, c := range connections {
 		var silence time.Duration
-		if c.info.Unacked > 0 && c.info.Retransmits > 0 {
+		if c.repeats() {
 			silence = time.Duration(c.info.Last_ack_recv) * time.Millisecond
 		}
 		silences[c.peer] = max(silences[c.peer], silence)
@@ -131,10 +131,44 @@ func Silences(port uint16) (map[netip.Addr]time.Duration, error) {
 	return silences, nil
 }
 
+// ResetSilent ends the connections that Silences looks at with one machine, if that is silent and nothing has come on any of them for that
+// long, and tells how many. Their programs get ECONNABORTED. It needs CAP_NET_ADMIN, and a kernel with CONFIG_INET_DIAG_DESTROY.
+func ResetSilent(port uint16, machine netip.Addr, after time.Duration) (int, error) {
+	connections, err := connectionsAt(port)
+	if err != nil {
+		return 0, fmt.Errorf("cannot ask the kernel for TCP connections: %w", err)
+	}
+	connections = slices.DeleteFunc(connections, func(c connection) bool { return c.peer != machine })
+	heard := func(c connection) bool {
+		return int64(min(c.info.Last_ack_recv, c.info.Last_data_recv)) < after.Milliseconds()
+	}
+	if slices.ContainsFunc(connections, heard) || !slices.ContainsFunc(connections, connection.repeats) {
+		return 0, nil
+	}
+	for _, c := range connections {
+		if err := c.destroy(); err != nil && !errors.Is(err, unix.ENOENT) { // it may have ended meanwhile
+			return 0, fmt.Errorf("cannot end a connection with %s: %w", machine, err)
+		}
+	}
+	return len(connections), nil
+}
+
 // connection is an established one of TCP.
 type connection struct {
 	peer netip.Addr
+	id   []byte // struct inet_diag_sockid
 	info unix.TCPInfo
+}
+
+func (c connection) repeats() bool { return c.info.Unacked > 0 && c.info.Retransmits > 0 }
+
+// destroy names the socket by its cookie too. Package netlink names addresses alone, and by those the kernel finds the
+// listener once the connection is gone.
+func (c connection) destroy() error {
+	request := nl.NewNetlinkRequest(nl.SOCK_DESTROY, unix.NLM_F_ACK)
+	request.AddRawData(append([]byte{unix.AF_INET, unix.IPPROTO_TCP, 7: 0}, c.id...)) // struct inet_diag_req_v2
+	_, err := request.Execute(unix.NETLINK_INET_DIAG, 0)
+	return err
 }
 
 // connectionsAt has the kernel choose those of IPv4 with port at either end. Package netlink can only
@@ -172,7 +206,7 @@ func eitherPort(port uint16) []byte {
 
 // parseConnection reads a struct inet_diag_msg and what follows it.
 func parseConnection(answer []byte) (connection, error) {
-	const size, destination = 72, 24
+	const size, id, destination, idEnd = 72, 4, 24, 52
 	if len(answer) < size {
 		return connection{}, fmt.Errorf("an answer has %d bytes, not %d", len(answer), size)
 	}
@@ -180,9 +214,10 @@ func parseConnection(answer []byte) (connection, error) {
 	if err != nil {
 		return connection{}, err
 	}
-	c := connection{peer: netip.AddrFrom4([4]byte(answer[destination:]))}
+	c := connection{peer: netip.AddrFrom4([4]byte(answer[destination:])), id: answer[id:idEnd]}
 	info := make([]byte, unix.SizeofTCPInfo) // older kernels know less of it
 	copy(info, attributes[netlink.INET_DIAG_INFO].Value)
-	_, err = binary.Decode(info, binary.NativeEndian, &c.info)
+	// Bytes 6 and 7 are bit fields, which Go's struct has as padding, and package binary knows of none.
+	_, err = binary.Decode(slices.Delete(info, 6, 8), binary.NativeEndian, &c.info)
 	return c, err
 }
