@@ -22,6 +22,8 @@ const (
 	// restFactor keeps looking to two hundredths of a processor on a machine with very
 	// many connections.
 	restFactor = 50
+	// longestRest is for a look that was slow because the machine stood still.
+	longestRest = 2 * time.Second
 	// goneAfter is etcd's own limit for a stream on which nothing comes (rafthttp.DefaultConnReadTimeout), which it does not keep.
 	goneAfter = 5 * time.Second
 )
@@ -49,7 +51,7 @@ func (w *LinkWatch) Run(ctx context.Context) {
 	for {
 		began := time.Now()
 		silences, err := host.Silences(w.Port)
-		rest := max(w.Patience/2, restFactor*time.Since(began))
+		rest := max(w.Patience/2, min(restFactor*time.Since(began), longestRest))
 		if err != nil {
 			w.Log.Warn("a link that comes and goes is not noticed for a minute", "error", err)
 			rest = time.Minute
