@@ -101,7 +101,7 @@ func TestRealSilentPeer(t *testing.T) {
 	}
 }
 
-// TestRealFlaps: a leader's link that comes and goes is noticed.
+// TestRealFlaps: a leader's link that comes and goes is noticed as it comes for the third time.
 // One follower's is not the leader's trouble.
 func TestRealFlaps(t *testing.T) {
 	at, leader := threeMembers(t, "beat")
@@ -120,12 +120,10 @@ func TestRealFlaps(t *testing.T) {
 	if got := leader.Next(time.Second); got != "" {
 		t.Errorf("a follower's link comes and goes, and the leader says %q", got)
 	}
-	got := ""
-	for flaps := 0; got == "" && flaps < 2*flapsMost; flaps++ { // a busy machine looks less often, and may miss one
+	for range 3 {
 		flap("leader")
-		got = leader.Next(100 * time.Millisecond)
 	}
-	if !strings.HasPrefix(got, "flaps [10.78.1.") {
+	if got := leader.Next(5 * time.Second); !strings.HasPrefix(got, "flaps [10.78.1.") {
 		t.Errorf("the leader's link comes and goes, and it says %q", got)
 	}
 }

@@ -59,12 +59,12 @@ func TestPowerCutTakesThePageCache(t *testing.T) {
 	l.waitedForNothing(t, "cp1", "cp2", "cp3")
 }
 
-// waitedForNothing: no member of etcd has waited for another that was starting too.
+// waitedForNothing: no member of etcd has waited for another that was starting too, and no leader for the lease of a dead one.
 func (l *lab) waitedForNothing(t *testing.T, servers ...string) {
 	t.Helper()
-	inVain := regexp.MustCompile(`.*failed hash kv request.*(deadline|timeout).*`)
+	inVain := regexp.MustCompile(`.*(failed hash kv request.*(deadline|timeout)|is left to run out).*`)
 	for _, name := range servers {
-		if line := inVain.FindString(l.run(t, "logs", name, "etcd")); line != "" {
+		if line := inVain.FindString(l.run(t, "logs", name, "etcd") + l.run(t, "logs", name, "agent")); line != "" {
 			t.Errorf("%s says %s", name, line)
 		}
 	}
