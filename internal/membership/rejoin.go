@@ -264,7 +264,7 @@ func AskRejoin(ctx context.Context, agents *agent.Client, servers []cluster.Node
 	return initial, err
 }
 
-// AskMayRejoin is nil if AskRejoin would succeed now. Whatever its error, nothing has changed. A server of
+// AskMayRejoin is nil if a rebuild may begin now. Whatever its error, nothing has changed. A server of
 // a version that cannot be asked has no objection.
 func AskMayRejoin(ctx context.Context, agents *agent.Client, servers []cluster.Node, self string) error {
 	others := othersThan(self, agents, servers)

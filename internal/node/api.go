@@ -84,7 +84,7 @@ func (a *Agent) serves() int32 {
 const changePatience = 20 * time.Second
 
 // makeWay ends the agent in its turn. Its API server takes seconds to lose its clients: a join or a removal
-// that has begun meanwhile is served to its end first.
+// that has begun meanwhile gets changePatience to end first.
 func (a *Agent) makeWay(ctx context.Context) {
 	a.freeAPI(ctx)
 	await(ctx, changePatience, func() bool { return a.serves() == 0 })
