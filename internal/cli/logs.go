@@ -17,6 +17,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"kuorum/internal/cluster"
+	"kuorum/internal/host"
 	"kuorum/internal/lab"
 )
 
@@ -163,7 +164,7 @@ func (t *tailer) start(name, path string, lines int) error {
 		}
 		data = append(older, data...)
 	}
-	return t.write(name, lastLines(data, lines))
+	return t.write(name, host.LastLines(data, lines))
 }
 
 // olderParts are what was rotated away of a log, the last first: NAME.log.1 and so on, or NAME-DATE.log, as API servers
@@ -183,23 +184,6 @@ func (t *tailer) lastPart(path string) (string, os.FileInfo) {
 		}
 	}
 	return "", nil
-}
-
-func lastLines(data []byte, lines int) []byte {
-	if lines < 0 {
-		return data
-	}
-	if lines == 0 {
-		return nil
-	}
-	at := len(bytes.TrimSuffix(data, []byte("\n"))) // the last line may be unfinished
-	for range lines {
-		at = bytes.LastIndexByte(data[:at], '\n')
-		if at < 0 {
-			return data
-		}
-	}
-	return data[at+1:]
 }
 
 func (t *tailer) write(name string, data []byte) error {

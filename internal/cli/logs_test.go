@@ -14,30 +14,6 @@ import (
 	"time"
 )
 
-func TestLastLines(t *testing.T) {
-	for _, tc := range []struct {
-		data  string
-		lines int
-		want  string
-	}{
-		{"a\nb\nc\n", -1, "a\nb\nc\n"},
-		{"a\nb\nc\n", 0, ""},
-		{"a\nb\nc\n", 1, "c\n"},
-		{"a\nb\nc\n", 2, "b\nc\n"},
-		{"a\nb\nc\n", 3, "a\nb\nc\n"},
-		{"a\nb\nc\n", 9, "a\nb\nc\n"},
-		{"a\nb\nunfinished", 1, "unfinished"},
-		{"a\nb\nunfinished", 2, "b\nunfinished"},
-		{"unfinished", 0, ""},
-		{"\n\n\n", 2, "\n\n"},
-		{"", 3, ""},
-	} {
-		if got := string(lastLines([]byte(tc.data), tc.lines)); got != tc.want {
-			t.Errorf("last %d of %q: got %q, want %q", tc.lines, tc.data, got, tc.want)
-		}
-	}
-}
-
 // TestTailer follows a log that grows, is rotated and emptied, and one that
 // does not exist at first.
 func TestTailer(t *testing.T) {

@@ -138,11 +138,11 @@ func readEnd(root *os.Root, name string) ([]byte, error) {
 // add cleans before it cuts to size: the cut must not take the begin of a key,
 // which has fewer than keyLines.
 func (a *archive) add(name string, data []byte) error {
-	clean, removed := a.filter.clean(lastLines(data, supportLines+keyLines))
+	clean, removed := a.filter.clean(host.LastLines(data, supportLines+keyLines))
 	if removed > 0 {
 		fmt.Fprintf(&a.notes, "%s: %d lines were replaced\n", name, removed)
 	}
-	return a.write(name, lastLines(clean, supportLines))
+	return a.write(name, host.LastLines(clean, supportLines))
 }
 
 func (a *archive) write(name string, data []byte) error {
@@ -155,16 +155,4 @@ func (a *archive) write(name string, data []byte) error {
 	}
 	a.files++
 	return nil
-}
-
-// lastLines is the end of data, of which the last line may be unfinished.
-func lastLines(data []byte, lines int) []byte {
-	at := len(bytes.TrimSuffix(data, []byte("\n")))
-	for range lines {
-		at = bytes.LastIndexByte(data[:at], '\n')
-		if at < 0 {
-			return data
-		}
-	}
-	return data[at+1:]
 }

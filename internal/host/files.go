@@ -146,3 +146,21 @@ func AwaitLock(ctx context.Context, path string) (io.Closer, error) {
 		}
 	}
 }
+
+// LastLines is the end of data, as tail -n has it, and all of it for a negative number. It shares data's memory.
+func LastLines(data []byte, lines int) []byte {
+	if lines < 0 {
+		return data
+	}
+	if lines == 0 {
+		return nil
+	}
+	at := len(bytes.TrimSuffix(data, []byte("\n"))) // the last line may be unfinished
+	for range lines {
+		at = bytes.LastIndexByte(data[:at], '\n')
+		if at < 0 {
+			return data
+		}
+	}
+	return data[at+1:]
+}
