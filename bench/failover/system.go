@@ -12,6 +12,8 @@ import (
 	"path/filepath"
 	"strings"
 	"time"
+
+	"kuorum/internal/pause"
 )
 
 // labs is where labs keep their files.
@@ -127,8 +129,8 @@ func (s system) try(ctx context.Context, f fault, config string, every time.Dura
 	if err != nil {
 		return nil, err
 	}
-	if err := idle(ctx, time.Until(s.failed[victim].Add(forgiven))); err != nil {
-		return nil, err
+	if !pause.For(ctx, time.Until(s.failed[victim].Add(forgiven))) {
+		return nil, ctx.Err()
 	}
 	probes, err := s.probes(ctx, victim, config, every, warmUp+f.length(s))
 	if err != nil {
@@ -260,16 +262,8 @@ func (s system) mend(ctx context.Context, f fault, victim string) error {
 			return err
 		}
 	}
-	return idle(ctx, settle)
-}
-
-func idle(ctx context.Context, d time.Duration) error {
-	select {
-	case <-ctx.Done():
-		return ctx.Err()
-	case <-time.After(d):
-		return nil
-	}
+	pause.For(ctx, settle)
+	return ctx.Err()
 }
 
 // gather has all that leads on the machine that holds the virtual IP.
@@ -295,14 +289,8 @@ func (s system) eventually(ctx context.Context, try func(context.Context) error)
 	limited, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
 	for {
-		err := try(limited)
-		if err == nil {
-			return nil
-		}
-		select {
-		case <-limited.Done():
+		if err := try(limited); err == nil || !pause.For(limited, time.Second) {
 			return err
-		case <-time.After(time.Second):
 		}
 	}
 }

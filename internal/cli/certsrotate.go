@@ -14,6 +14,7 @@ import (
 	"kuorum/internal/cluster"
 	"kuorum/internal/keyring"
 	"kuorum/internal/parting"
+	"kuorum/internal/pause"
 	"kuorum/internal/step"
 )
 
@@ -194,12 +195,8 @@ func (c *caRotation) steps(ctx context.Context) ([]step.Step, error) {
 
 // awaitPods goes by the clock: nothing tells what a program in a pod has read.
 func (c *caRotation) awaitPods(ctx context.Context) error {
-	select {
-	case <-ctx.Done():
-		return context.Cause(ctx)
-	case <-time.After(c.podWait):
-		return nil
-	}
+	pause.For(ctx, c.podWait)
+	return context.Cause(ctx)
 }
 
 // phaseSteps ends join tokens before the last node signs by the new authorities:
