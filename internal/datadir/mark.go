@@ -80,28 +80,3 @@ func Check(last Position, marks []Mark, voters int) *cluster.OldData {
 
 // hex is an ID as etcdctl prints it.
 func hex(id uint64) string { return strconv.FormatUint(id, 16) }
-
-// Saved tells which entries a member that runs has on its disk for certain.
-//
-// What it calls committed need not be there yet: etcd tells of it when raft hands it
-// over, and writes the entries of that same batch after that. It takes the next
-// batch only when it has written this one. So once the committed index has moved
-// on, all up to the earlier one was written, and flushed, since etcd flushes
-// whenever it writes entries or a snapshot. That holds within the life of one
-// process: what the next one calls committed may have come in a single batch. Committed
-// entries are never replaced, so that no later log is rightly shorter.
-type Saved struct {
-	process int
-	last    uint64
-}
-
-// See notes the committed index of the member, as its process (a PID) told it, and
-// returns the index up to which it has saved everything; false: nothing new is known.
-func (s *Saved) See(process int, committed uint64) (uint64, bool) {
-	before := *s
-	*s = Saved{process: process, last: committed}
-	if before.process != process || before.last == 0 || committed <= before.last {
-		return 0, false
-	}
-	return before.last, true
-}

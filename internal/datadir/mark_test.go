@@ -90,9 +90,9 @@ func TestSaved(t *testing.T) {
 		"it starts further back": {{7, 10, 0}, {8, 0, 0}, {8, 9, 0}, {8, 11, 9}},
 		"it goes back":           {{7, 10, 0}, {7, 9, 0}, {7, 11, 9}},
 	} {
-		var s Saved
+		var s saved
 		for i, l := range looks {
-			if got, ok := s.See(l.process, l.committed); got != l.want || ok != (l.want > 0) {
+			if got, ok := s.see(l.process, l.committed); got != l.want || ok != (l.want > 0) {
 				t.Errorf("%s, look %d: %d, %v; want %d", name, i+1, got, ok, l.want)
 			}
 		}

@@ -239,7 +239,7 @@ func TestMarkIsNeverAhead(t *testing.T) {
 // watch looks at a member until it has been marked so often, and returns the last mark.
 func (e *realEtcd) watch(ctx context.Context, t *testing.T, process, marks int) uint64 {
 	t.Helper()
-	var saved Saved
+	var onDisk saved
 	var mark uint64
 	for ctx.Err() == nil {
 		limited, cancel := context.WithTimeout(ctx, time.Second)
@@ -248,7 +248,7 @@ func (e *realEtcd) watch(ctx context.Context, t *testing.T, process, marks int) 
 		if err != nil {
 			continue
 		}
-		if index, ok := saved.See(process, status.RaftIndex); ok {
+		if index, ok := onDisk.see(process, status.RaftIndex); ok {
 			mark, marks = index, marks-1
 		}
 		if marks <= 0 {

@@ -5,9 +5,7 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
-	"io/fs"
 	"net/http"
-	"os"
 	"path/filepath"
 	"slices"
 	"sync"
@@ -21,7 +19,6 @@ import (
 	"kuorum/internal/datadir"
 	"kuorum/internal/endpoint"
 	"kuorum/internal/etcd"
-	"kuorum/internal/host"
 	"kuorum/internal/kubeapi"
 	"kuorum/internal/lease"
 	"kuorum/internal/membership"
@@ -246,7 +243,6 @@ const (
 	markFile   = component.VarDir + "/etcd-mark.json"
 	acceptFile = component.VarDir + "/etcd-accept-old-data"
 	beganFile  = component.EtcDir + "/" + datadir.BeganFile
-	markEvery  = 30 * time.Second
 	// marksWait is what others get to say how far this node's member was, before etcd
 	// starts. Once one has answered the rest get marksMore: etcd has told all the same.
 	marksWait = 700 * time.Millisecond
@@ -290,23 +286,13 @@ func (a *Agent) othersMarks(ctx context.Context) []datadir.Mark {
 // keepMarks notes now and then how far the node's member is.
 func (a *Agent) keepMarks(ctx context.Context) {
 	register := membership.NewRegister(a.member.etcd)
-	m := marker{file: markFile, accept: acceptFile, began: beganFile, look: a.lookAtMember, tell: func(ctx context.Context, mark datadir.Mark) error {
-		return register.Mark(ctx, a.machine.Node.Name, mark)
-	}}
-	tick := time.NewTicker(markEvery)
-	defer tick.Stop()
-	for {
-		limited, cancel := context.WithTimeout(ctx, askPatience)
-		if err := m.turn(limited); err != nil {
-			a.options.Log.Debug("cannot note how far etcd is", "error", err)
-		}
-		cancel()
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-		}
+	m := datadir.Marker{
+		Guard: a.member.data, Look: a.lookAtMember, Patience: askPatience,
+		Tell: func(ctx context.Context, mark datadir.Mark) error {
+			return register.Mark(ctx, a.machine.Node.Name, mark)
+		},
 	}
+	m.Run(ctx)
 }
 
 // lookAtMember is what the node's member says, and the process that has said so; 0
@@ -324,46 +310,6 @@ func (a *Agent) lookAtMember(ctx context.Context) (int, cluster.EtcdStatus) {
 func (a *Agent) processOf(name string) int {
 	pid, _ := a.supervisor.Runs(name)
 	return pid
-}
-
-// marker notes how far a member is: in a file, and in etcd for the case that the
-// machine's whole disk is put back.
-type marker struct {
-	file, accept string
-	began        string // see datadir.Guard
-	look         func(context.Context) (process int, status cluster.EtcdStatus)
-	tell         func(context.Context, datadir.Mark) error
-
-	saved datadir.Saved
-	mark  datadir.Mark // the last one
-	told  bool
-}
-
-// turn looks once. Without a quorum nobody can be told; the next turn tries again.
-func (m *marker) turn(ctx context.Context) error {
-	process, s := m.look(ctx)
-	if process == 0 || s.Error != "" {
-		return nil
-	}
-	if _, err := os.Stat(m.began); errors.Is(err, fs.ErrNotExist) {
-		if err := host.WriteFile(m.began, nil, 0o644); err != nil {
-			return err
-		}
-	}
-	if index, ok := m.saved.See(process, s.RaftIndex); ok {
-		m.mark, m.told = datadir.Mark{Cluster: s.Cluster, Member: s.ID, Index: index, At: time.Now().UTC().Truncate(time.Second)}, false
-	}
-	if m.mark.Member != s.ID || m.told {
-		return nil
-	}
-	if err := errors.Join(datadir.WriteMark(m.file, m.mark), m.tell(ctx, m.mark)); err != nil {
-		return err
-	}
-	m.told = true
-	if err := os.Remove(m.accept); err != nil && !errors.Is(err, fs.ErrNotExist) { // the marks are of the data that runs
-		return fmt.Errorf("cannot remove %s: %w", m.accept, err)
-	}
-	return nil
 }
 
 // newKeeper keeps, with those of the other servers, what the Service kubernetes leads to.

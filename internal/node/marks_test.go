@@ -7,7 +7,6 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
-	"os"
 	"path/filepath"
 	"strconv"
 	"strings"
@@ -28,84 +27,6 @@ import (
 	"kuorum/internal/pki"
 	"kuorum/internal/supervise"
 )
-
-// TestMarker: what is noted is what is on the disk for certain, in the file always and
-// in etcd when there is a quorum; the owner's word about older data ends with that.
-func TestMarker(t *testing.T) {
-	t.Parallel()
-	dir := t.TempDir()
-	noQuorum := errors.New("no quorum")
-	var process int
-	var status cluster.EtcdStatus
-	var telling error
-	var told []uint64
-	m := marker{
-		file: filepath.Join(dir, "mark"), accept: filepath.Join(dir, "accept"), began: filepath.Join(dir, "began"),
-		look: func(context.Context) (int, cluster.EtcdStatus) { return process, status },
-		tell: func(_ context.Context, m datadir.Mark) error {
-			if telling == nil {
-				told = append(told, m.Index)
-			}
-			return telling
-		},
-	}
-	if err := os.WriteFile(m.accept, nil, 0o600); err != nil {
-		t.Fatal(err)
-	}
-	for i, step := range []struct {
-		process  int
-		index    uint64
-		member   string
-		silent   bool
-		telling  error
-		file     uint64 // in the file afterwards
-		told     int    // how often etcd was told until then
-		accepted bool   // the owner's word still counts
-	}{
-		{process: 7, index: 10, accepted: true},
-		{process: 7, index: 10, accepted: true},
-		{process: 7, index: 12, telling: noQuorum, file: 10, accepted: true},
-		{process: 7, index: 12, file: 10, told: 1},
-		{process: 7, index: 12, file: 10, told: 1},
-		{process: 7, silent: true, file: 10, told: 1},
-		{process: 0, index: 99, file: 10, told: 1}, // it was another one meanwhile
-		{process: 7, index: 15, file: 12, told: 2},
-		{process: 8, index: 16, file: 12, told: 2},
-		{process: 8, index: 17, file: 16, told: 3},
-		{process: 9, index: 4, member: "a2", file: 16, told: 3}, // rebuilt
-		{process: 9, index: 5, member: "a2", file: 4, told: 4},
-	} {
-		process, telling = step.process, step.telling
-		status = cluster.EtcdStatus{ID: "a1", Cluster: "c1", RaftIndex: step.index}
-		if step.member != "" {
-			status.ID = step.member
-		}
-		if step.silent {
-			status = cluster.EtcdStatus{Error: "refused"}
-		}
-		if err := m.turn(t.Context()); !errors.Is(err, step.telling) {
-			t.Errorf("turn %d: %v", i, err)
-		}
-		mark, err := datadir.ReadMark(m.file)
-		if err != nil {
-			t.Fatal(err)
-		}
-		_, err = os.Stat(m.accept)
-		if mark.Index != step.file || len(told) != step.told || (err == nil) != step.accepted {
-			t.Errorf("turn %d: in the file is %+v, told was %v, accepted: %v; want %+v", i, mark, told, err, step)
-		}
-	}
-	if _, err := os.Stat(m.began); err != nil {
-		t.Errorf("nobody knows that it has run: %v", err)
-	}
-	mark, err := datadir.ReadMark(m.file)
-	if err != nil || mark.Cluster != "c1" || mark.Member != "a2" || time.Since(mark.At).Abs() > time.Hour {
-		t.Errorf("at last it is %+v, %v", mark, err)
-	}
-	if diff := cmp.Diff([]uint64{10, 12, 16, 4}, told); diff != "" {
-		t.Errorf("(-want +got):\n%s", diff)
-	}
-}
 
 // pipes is a listener whose callers come through net.Pipe.
 type pipes struct {

@@ -352,7 +352,7 @@ func TestOldCopyIsRefused(t *testing.T) {
 	}
 	w, end := l.underWrites(t, "old")
 	eventually(t, time.Minute, func() error { return atLeast(w, 50) })
-	eventually(t, 3*time.Minute, func() error { // two looks, 30 s apart
+	eventually(t, 3*time.Minute, func() error { // two looks, up to 30 s apart
 		own, err := datadir.ReadMark(mark)
 		if err != nil {
 			return err
