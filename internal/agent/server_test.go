@@ -15,51 +15,26 @@ import (
 	"time"
 
 	"kuorum/internal/cluster"
+	"kuorum/internal/testnet"
 )
-
-// socket is a listener whose connections are pipes.
-type socket struct {
-	conns  chan net.Conn
-	broken chan error
-	closed chan struct{}
-	once   sync.Once
-}
-
-func (s *socket) Accept() (net.Conn, error) {
-	select {
-	case conn := <-s.conns:
-		return conn, nil
-	case err := <-s.broken:
-		return nil, err
-	case <-s.closed:
-		return nil, net.ErrClosed
-	}
-}
-
-func (s *socket) Close() error {
-	s.once.Do(func() { close(s.closed) })
-	return nil
-}
-
-func (*socket) Addr() net.Addr { return &net.TCPAddr{} }
 
 // machine has a Server, at any address but "taken".
 type machine struct {
 	Server
 	t       *testing.T
-	sockets map[string]*socket
+	sockets map[string]*testnet.Pipes
 	begun   time.Time
 }
 
 func onMachine(t *testing.T, test func(*machine)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
-		m := &machine{t: t, sockets: map[string]*socket{}, begun: time.Now()}
+		m := &machine{t: t, sockets: map[string]*testnet.Pipes{}, begun: time.Now()}
 		m.Listen = func(_ context.Context, address string) (net.Listener, error) {
 			if address == "taken" {
 				return nil, syscall.EADDRINUSE
 			}
-			m.sockets[address] = &socket{conns: make(chan net.Conn), broken: make(chan error), closed: make(chan struct{})}
+			m.sockets[address] = testnet.NewPipes()
 			return m.sockets[address], nil
 		}
 		test(m)
@@ -98,13 +73,8 @@ func (m *machine) agent(name string, addresses ...string) (end func()) {
 // dial is nil where nobody listens.
 func (m *machine) dial(address string) net.Conn {
 	defer synctest.Wait()
-	ours, theirs := net.Pipe()
-	select {
-	case m.sockets[address].conns <- theirs:
-		return ours
-	case <-m.sockets[address].closed:
-		return nil
-	}
+	conn, _ := m.sockets[address].Dial(m.t.Context())
+	return conn
 }
 
 const (
@@ -187,11 +157,7 @@ func TestNobodyWaitsForEver(t *testing.T) {
 func TestCallOutlastsALateAgent(t *testing.T) {
 	onMachine(t, func(m *machine) {
 		m.agent("1", "a")()
-		dial := func(context.Context, string, string) (net.Conn, error) {
-			ours, theirs := net.Pipe()
-			m.sockets["a"].conns <- theirs
-			return ours, nil
-		}
+		dial := func(ctx context.Context, _, _ string) (net.Conn, error) { return m.sockets["a"].Dial(ctx) }
 		c, ctx := &Client{http: &http.Client{Transport: &http.Transport{DialTLSContext: dial}}}, m.t.Context()
 		if r := c.Report(ctx, cluster.Node{Address: "a"}); !strings.Contains(r.Error, "starting anew") {
 			m.t.Errorf("the report is %+v", r)
@@ -243,7 +209,8 @@ func TestAddressesChange(t *testing.T) {
 		if err := m.Serve(m.t.Context(), []string{"a", "taken"}, http.NotFoundHandler()); !errors.Is(err, syscall.EADDRINUSE) {
 			m.t.Errorf("at one that is taken: %v", err)
 		}
-		kept.broken <- syscall.EINVAL
+		kept.Fail(syscall.EINVAL)
+		synctest.Wait()
 		if err := m.Serve(m.t.Context(), []string{"a"}, http.NotFoundHandler()); !errors.Is(err, syscall.EINVAL) {
 			m.t.Errorf("at one that fails: %v", err)
 		}

@@ -17,21 +17,9 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+
+	"kuorum/internal/testnet"
 )
-
-// pipes is a listener whose callers come through net.Pipe, so that time can be that of a test.
-type pipes chan net.Conn
-
-func (p pipes) Accept() (net.Conn, error) {
-	conn, ok := <-p
-	if !ok {
-		return nil, net.ErrClosed
-	}
-	return conn, nil
-}
-
-func (p pipes) Close() error   { close(p); return nil }
-func (p pipes) Addr() net.Addr { return &net.UnixAddr{Name: "pipe"} }
 
 // follow has answers given to the requests of a Follow, one each, and returns what was told
 // and asked, with the time since the start. It ends by a request for which there is no answer.
@@ -40,7 +28,7 @@ func follow(t *testing.T, answers ...http.HandlerFunc) (told, asked []string) {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	start := time.Now()
-	calls := make(pipes)
+	calls := testnet.NewPipes()
 	var mu sync.Mutex
 	server := &http.Server{ErrorLog: log.New(io.Discard, "", 0), Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if part := r.URL.Query().Get("part"); part != "some" {
@@ -59,15 +47,7 @@ func follow(t *testing.T, answers ...http.HandlerFunc) (told, asked []string) {
 	})}
 	var serving sync.WaitGroup
 	serving.Go(func() { _ = server.Serve(calls) })
-	transport := &http.Transport{DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
-		near, far := net.Pipe()
-		select {
-		case calls <- far:
-			return near, nil
-		case <-ctx.Done():
-			return nil, ctx.Err()
-		}
-	}}
+	transport := &http.Transport{DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) { return calls.Dial(ctx) }}
 	client := &Client{http: &http.Client{Transport: transport, Timeout: patience}, host: "http://api"}
 	client.Follow(ctx, "/things?part=some", func(e Event) {
 		kind := []string{"begun", "put", "gone", "synced", "failed"}[e.Kind]

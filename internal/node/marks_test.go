@@ -10,7 +10,6 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
-	"sync"
 	"syscall"
 	"testing"
 	"testing/synctest"
@@ -26,27 +25,8 @@ import (
 	"kuorum/internal/membership"
 	"kuorum/internal/pki"
 	"kuorum/internal/supervise"
+	"kuorum/internal/testnet"
 )
-
-// pipes is a listener whose callers come through net.Pipe.
-type pipes struct {
-	conns  chan net.Conn
-	closed chan struct{}
-	once   sync.Once
-}
-
-func (p *pipes) Accept() (net.Conn, error) {
-	select {
-	case conn := <-p.conns:
-		return conn, nil
-	case <-p.closed:
-		return nil, net.ErrClosed
-	}
-}
-
-func (p *pipes) Close() error { p.once.Do(func() { close(p.closed) }); return nil }
-
-func (p *pipes) Addr() net.Addr { return &net.TCPAddr{} }
 
 // TestOthersMarks: all others are asked at once, whoever refuses costs nothing, and
 // whoever is silent no more than it may.
@@ -76,7 +56,7 @@ func (r *routes) ways(t *testing.T, how map[string]string, api func(server strin
 	t.Helper()
 	ways := map[string]func(context.Context) (net.Conn, error){}
 	for _, n := range r.spec.Servers() {
-		door := &pipes{conns: make(chan net.Conn), closed: make(chan struct{})}
+		door := testnet.NewPipes()
 		config, err := pki.ServerTLS(r.set.Agents.Pair().Cert, r.pair(t, n))
 		if err != nil {
 			t.Fatal(err)
@@ -95,9 +75,7 @@ func (r *routes) ways(t *testing.T, how map[string]string, api func(server strin
 				}
 				return nil, syscall.ETIMEDOUT
 			}
-			ours, theirs := net.Pipe()
-			door.conns <- theirs
-			return ours, nil
+			return door.Dial(ctx)
 		}
 	}
 	return ways

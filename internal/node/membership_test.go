@@ -33,6 +33,7 @@ import (
 	"kuorum/internal/membership"
 	"kuorum/internal/pki"
 	"kuorum/internal/relocation"
+	"kuorum/internal/testnet"
 )
 
 const etcdBinary = "../../build/bundle/bin/etcd"
@@ -449,43 +450,21 @@ func TestSlowStrangers(t *testing.T) {
 // askRaw sends text to an agent's server, and reads until that hangs up, for an hour at most.
 func askRaw(t *testing.T, h http.Handler, request string) (said string, after time.Duration) {
 	t.Helper()
-	ours, theirs := net.Pipe()
-	defer func() { _ = theirs.Close() }()
-	server := agent.Server{Listen: func(context.Context, string) (net.Listener, error) {
-		open, end := context.WithCancel(t.Context())
-		return &oneConn{conn: ours, closed: open.Done(), end: end}, nil
-	}}
+	door := testnet.NewPipes()
+	server := agent.Server{Listen: func(context.Context, string) (net.Listener, error) { return door, nil }}
 	var serving sync.WaitGroup
 	serving.Go(func() { _ = errors.Join(server.Serve(t.Context(), []string{"pipe"}, h), server.Close()) })
 	t.Cleanup(serving.Wait)
+	theirs, err := door.Dial(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = theirs.Close() }()
 	begin := time.Now()
-	_, err := io.WriteString(theirs, request)
+	_, err = io.WriteString(theirs, request)
 	if err := errors.Join(err, theirs.SetReadDeadline(begin.Add(time.Hour))); err != nil {
 		t.Fatal(err)
 	}
 	data, _ := io.ReadAll(theirs) // the time tells why it has ended
 	return string(data), time.Since(begin)
 }
-
-// oneConn is a listener of one connection.
-type oneConn struct {
-	conn   net.Conn
-	closed <-chan struct{}
-	end    func()
-}
-
-func (l *oneConn) Accept() (net.Conn, error) {
-	if conn := l.conn; conn != nil {
-		l.conn = nil
-		return conn, nil
-	}
-	<-l.closed
-	return nil, net.ErrClosed
-}
-
-func (l *oneConn) Close() error {
-	l.end()
-	return nil
-}
-
-func (l *oneConn) Addr() net.Addr { return &net.TCPAddr{} }

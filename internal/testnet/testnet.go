@@ -3,7 +3,7 @@
 // program imports it (rules_test.go). It needs the rights of root, ip and nsenter
 // (iproute2, util-linux). What a test makes ends with it, also if the test is
 // killed: a namespace lasts as long as the process that holds it, which ends with
-// this one.
+// this one. Pipes is a network for tests that need no kernel.
 package testnet
 
 import (
