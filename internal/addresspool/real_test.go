@@ -276,6 +276,13 @@ func TestRealHolders(t *testing.T) {
 	}
 }
 
+// TestRealTryRoutes: doctor finds no fault with a kernel on which the other tests pass.
+func TestRealTryRoutes(t *testing.T) {
+	if err := TryRoutes(t.Context()); err != nil {
+		t.Error(err)
+	}
+}
+
 // TestRealHolderWithoutRules: it gives way to a node that has some, also while neither has the API.
 func TestRealHolderWithoutRules(t *testing.T) {
 	sw, nowhere := testnet.New(t), []string{"http://127.0.0.1:1"}

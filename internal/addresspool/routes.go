@@ -2,12 +2,15 @@ package addresspool
 
 import (
 	"cmp"
+	"context"
 	"encoding/binary"
 	"fmt"
 	"math/rand/v2"
 	"net/netip"
 	"slices"
 	"strings"
+
+	"kuorum/internal/host"
 )
 
 const (
@@ -124,4 +127,11 @@ func list(addresses []netip.Addr) string {
 		texts[i] = a.String()
 	}
 	return strings.Join(texts, ", ")
+}
+
+// TryRoutes tries whether the kernel takes the rules of a Service with externalTrafficPolicy Local, as host.TryNft does.
+func TryRoutes(ctx context.Context) error {
+	own := netip.MustParseAddr("192.0.2.1") // for examples: RFC 5737
+	example := route{local{address: netip.MustParseAddr("192.0.2.100"), ports: []string{"tcp . 80"}}, []netip.Addr{own, own.Next()}}
+	return host.TryNft(ctx, routeRules(own, netip.MustParsePrefix("198.51.100.0/24"), []route{example}))
 }

@@ -14,6 +14,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"kuorum/internal/addresspool"
 	"kuorum/internal/agent"
 	"kuorum/internal/cluster"
 	"kuorum/internal/component"
@@ -194,17 +195,13 @@ func (p patient) examine(ctx context.Context) ([]doctor.Check, error) {
 	if err != nil {
 		return nil, err
 	}
-	checks := facts.System()
-	if p.spec.Spec.Network.Backend == cluster.BackendVXLAN {
-		checks = append(checks, doctor.VXLAN(host.TryVXLAN()))
-	}
-	checks = append(checks, facts.Space(p.need)...)
+	checks := slices.Concat(facts.System(), p.examineKernel(ctx), facts.Space(p.need))
 	checks = append(checks, doctor.OverlayDisk(facts.Disk.Dir, host.TryOverlay(facts.Disk.Dir)))
 	fsync, err := doctor.MeasureFsync(ctx, filepath.Join(p.dir, "etcd")) // which may have a disk of its own
 	if ctx.Err() != nil {
 		return nil, context.Cause(ctx)
 	}
-	if p.as != asNode || p.spec.HasMember(p.self) {
+	if p.mayRunEtcd() {
 		checks = append(checks, doctor.DiskSpeed(fsync, err, time.Duration(p.spec.Spec.Etcd.ElectionTimeout)))
 	}
 	checks = append(checks, doctor.Clock(host.ReadClock()))
@@ -226,6 +223,24 @@ func (p patient) examine(ctx context.Context) ([]doctor.Check, error) {
 	}
 	return checks, nil
 }
+
+// examineKernel tries the parts that only some clusters and machines need.
+func (p patient) examineKernel(ctx context.Context) []doctor.Check {
+	var checks []doctor.Check
+	network := p.spec.Spec.Network
+	if network.Backend == cluster.BackendVXLAN {
+		checks = append(checks, doctor.VXLAN(host.TryVXLAN()))
+	}
+	if len(network.LoadBalancers.Addresses) > 0 && (p.as != asNode || p.self.Role.RunsPods()) {
+		checks = append(checks, doctor.LocalTraffic(addresspool.TryRoutes(ctx)))
+	}
+	if p.mayRunEtcd() {
+		checks = append(checks, doctor.SocketDestroy(host.TryReset()))
+	}
+	return checks
+}
+
+func (p patient) mayRunEtcd() bool { return p.as != asNode || p.spec.HasMember(p.self) }
 
 // needsBalancer tells whether the machine, or one of a lab on it, is a balancer.
 func (p patient) needsBalancer() bool {

@@ -89,19 +89,6 @@ func Clock(clock host.Clock, err error) Check {
 	return c
 }
 
-// VXLAN judges whether the kernel can make such links; err is what trying said.
-func VXLAN(err error) Check {
-	c := Check{Name: "vxlan", State: StateOK, Measured: "a link can be made", Why: "flannel carries packets between the pods of different machines in it (spec.network.backend)"}
-	if errors.Is(err, fs.ErrPermission) {
-		return c.unmeasured(err, "")
-	}
-	if err != nil {
-		c.Measured = err.Error()
-		return c.found(StateFailed, "this kernel has no VXLAN", "modprobe vxlan    (or restart this computer if its kernel was upgraded, or use one with CONFIG_VXLAN, or spec.network.backend: host-gw)")
-	}
-	return c
-}
-
 // OverlayDisk judges whether the file system of dir carries overlays; err is
 // what trying said.
 func OverlayDisk(dir string, err error) Check {

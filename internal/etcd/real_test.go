@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"kuorum/internal/host"
 	"kuorum/internal/testnet"
 )
 
@@ -92,6 +93,9 @@ func threeMembers(t *testing.T, role string) (map[string]*testnet.Machine, *test
 // TestRealSilentPeer: the connections with a member that is cut off end, also those on which nothing is sent, and not too soon. Idle
 // ones with another stay.
 func TestRealSilentPeer(t *testing.T) {
+	if err := host.TryReset(); err != nil {
+		t.Fatal(err)
+	}
 	begun := time.Now()
 	at, leader := threeMembers(t, "stream")
 	at["b"].Cut()

@@ -349,30 +349,6 @@ func TryVXLAN() error {
 	})
 }
 
-// rules are of all kinds by which kube-proxy and NetworkPolicies do their work. Kernels made for one purpose lack some:
-// WSL's had no fib for years.
-const rules = `add table inet probe
-add chain inet probe before { type filter hook prerouting priority raw; }
-add rule inet probe before fib saddr . iif oif missing drop
-add rule inet probe before fib daddr type local accept
-add chain inet probe between { type filter hook forward priority filter; }
-add rule inet probe between numgen random mod 2 vmap { 0 : accept, 1 : drop }
-add rule inet probe between ct state established reject
-add chain inet probe after { type nat hook postrouting priority srcnat; }
-add rule inet probe after masquerade fully-random
-`
-
-// TryRules tries whether the kernel takes the rules that Services and NetworkPolicies need, and lets them remove connections,
-// in a network namespace that ends with the call. It loads none, and needs root's rights.
-func TryRules(ctx context.Context) error {
-	return elsewhere(NetworkNamespace, func() error {
-		if _, err := Nft(ctx, rules, "-c", "-f", "-"); err != nil {
-			return err
-		}
-		return ForgetConnections(netip.IPv4Unspecified())
-	})
-}
-
 // Nft runs the program nft with a script as its input, in the network namespace of this process, and returns
 // what it prints. With the arguments -f - it loads the script, in one transaction. The error has
 // what nft says. It blocks until nft or ctx ends.

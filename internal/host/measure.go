@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"strconv"
@@ -77,6 +78,35 @@ func KernelRelease() (string, error) {
 		return "", fmt.Errorf("cannot ask for the kernel's release: %w", err)
 	}
 	return unix.ByteSliceToString(u.Release[:]), nil
+}
+
+// rules are of all kinds by which kube-proxy and NetworkPolicies do their work. Kernels made for one purpose lack some:
+// WSL's had no fib for years.
+const rules = `add table inet probe
+add chain inet probe before { type filter hook prerouting priority raw; }
+add rule inet probe before fib saddr . iif oif missing drop
+add rule inet probe before fib daddr type local accept
+add chain inet probe between { type filter hook forward priority filter; }
+add rule inet probe between numgen random mod 2 vmap { 0 : accept, 1 : drop }
+add rule inet probe between ct state established reject
+add chain inet probe after { type nat hook postrouting priority srcnat; }
+add rule inet probe after masquerade fully-random
+`
+
+// TryRules tries whether the kernel takes the rules that Services and NetworkPolicies need, and lets them remove connections, as TryNft does.
+func TryRules(ctx context.Context) error {
+	if err := TryNft(ctx, rules); err != nil {
+		return err
+	}
+	return elsewhere(NetworkNamespace, func() error { return ForgetConnections(netip.IPv4Unspecified()) })
+}
+
+// TryNft tries whether the kernel takes a script, in a network namespace that ends with the call. It loads no rule, and needs root's rights.
+func TryNft(ctx context.Context, script string) error {
+	return elsewhere(NetworkNamespace, func() error {
+		_, err := Nft(ctx, script, "-c", "-f", "-")
+		return err
+	})
 }
 
 // TryOverlay mounts an overlay whose upper directory is below dir and writes a

@@ -83,6 +83,9 @@ func TestTriesLeaveNothing(t *testing.T) {
 	if err := TryRules(t.Context()); err != nil {
 		t.Errorf("rules: %v", err)
 	}
+	if err := TryNft(t.Context(), "table ip probe { chain in { type filter hook input priority 0; jump in; }; }"); err == nil {
+		t.Error("a rule is taken that only the kernel knows to be wrong")
+	}
 	if rules, err := Nft(t.Context(), "", "list", "tables"); err != nil || strings.Contains(rules, "probe") {
 		t.Errorf("rules were loaded: %s, %v", rules, err)
 	}

@@ -153,6 +153,18 @@ func ResetSilent(port uint16, machine netip.Addr, after time.Duration) (int, err
 	return len(connections), nil
 }
 
+// TryReset tells whether the kernel has what ResetSilent needs. It ends no connection, and needs no rights.
+func TryReset() error {
+	if _, err := connectionsAt(0); err != nil { // without tcp_diag the next request would find nothing as well
+		return fmt.Errorf("cannot ask the kernel for TCP connections: %w", err)
+	}
+	const idSize = 48
+	if err := (connection{id: make([]byte, idSize)}).destroy(); !errors.Is(err, unix.ENOENT) { // none is at port 0
+		return fmt.Errorf("cannot end a connection: %w", err)
+	}
+	return nil
+}
+
 // connection is an established one of TCP.
 type connection struct {
 	peer netip.Addr
