@@ -75,6 +75,7 @@ func all(t *testing.T, dir, pattern string) []string {
 // TestRealUserData: cloud-init takes that of two machines of each role, which are as all
 // others are.
 func TestRealUserData(t *testing.T) {
+	t.Parallel()
 	for name, p := range plans(t) {
 		dir, seen := written(t, p, CloudInit), map[cluster.Role]int{}
 		for _, n := range p.Spec.Spec.Nodes {
@@ -90,6 +91,7 @@ func TestRealUserData(t *testing.T) {
 }
 
 func TestRealInventory(t *testing.T) {
+	t.Parallel()
 	for name, p := range plans(t) {
 		said := run(t, written(t, p, Ansible), "ansible-inventory", "-i", "inventory.yaml", "--list")
 		var list struct {
@@ -106,6 +108,7 @@ func TestRealInventory(t *testing.T) {
 }
 
 func TestRealVagrantfile(t *testing.T) {
+	t.Parallel()
 	for name, p := range plans(t) {
 		if said := run(t, written(t, p, Vagrant), "vagrant", "validate", "--ignore-provider"); !strings.Contains(said, "validated successfully") {
 			t.Errorf("%s: %s", name, said)
@@ -114,6 +117,7 @@ func TestRealVagrantfile(t *testing.T) {
 }
 
 func TestRealBalancers(t *testing.T) {
+	t.Parallel()
 	for name, p := range plans(t) {
 		dir := written(t, p, Balancer)
 		for _, file := range all(t, dir, "haproxy.cfg") {
@@ -138,6 +142,7 @@ func takesKeepalived(t *testing.T, dir string) {
 // TestRealUnits: systemd says nothing of any of them, where their programs are and
 // Debian has its own.
 func TestRealUnits(t *testing.T) {
+	t.Parallel()
 	var tools []File
 	for _, path := range []string{"/usr/bin/mkdir", "/usr/bin/sh", "/usr/bin/kill", "/usr/sbin/ip"} {
 		data, err := os.ReadFile(path)
@@ -170,6 +175,7 @@ func TestRealUnits(t *testing.T) {
 
 // TestRealScripts: the shell can read all scripts, and all that people are to type.
 func TestRealScripts(t *testing.T) {
+	t.Parallel()
 	typed := regexp.MustCompile("(?s)```sh\n(.*?)```")
 	for name, p := range plans(t) {
 		for _, f := range filesOf(t, p, Kinds()...) {
@@ -199,6 +205,7 @@ func TestRealScripts(t *testing.T) {
 // TestRealCertificates: openssl makes by the script what internal/pki makes, and HAProxy
 // finds its authority.
 func TestRealCertificates(t *testing.T) {
+	t.Parallel()
 	for _, name := range []string{"etcd", "haproxy"} {
 		p := plans(t)[name]
 		dir := written(t, p, ByHand)
@@ -262,6 +269,7 @@ func signed(t *testing.T, data []byte, authority string) {
 
 // TestRealPodNetwork: the steps change flannel's own manifest as the spec says.
 func TestRealPodNetwork(t *testing.T) {
+	t.Parallel()
 	var module struct{ Dir string }
 	said := run(t, "../../upstream/flannel", "go", "mod", "download", "-json", "github.com/flannel-io/flannel")
 	if err := json.Unmarshal([]byte(said), &module); err != nil {
@@ -290,6 +298,7 @@ func TestRealPodNetwork(t *testing.T) {
 
 // TestRealKubeadm: kubeadm of the release that kuorum carries takes each machine's file.
 func TestRealKubeadm(t *testing.T) {
+	t.Parallel()
 	kubeadm := buildKubeadm(t)
 	for _, p := range plans(t) {
 		for _, file := range all(t, written(t, p, Kubeadm), "kubeadm.yaml") {
