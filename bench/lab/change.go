@@ -115,10 +115,11 @@ func (b bench) timeStatus(figures map[string][]float64, name string, codes ...in
 	return nil
 }
 
+// table has the p99 by nearest rank: of fewer than a hundred figures it is the greatest.
 func table(head string, figures map[string][]float64) {
 	fmt.Printf("| %s | min | median | p99 | max |\n|---|---|---|---|---|\n", head)
 	for _, name := range slices.Sorted(maps.Keys(figures)) {
 		list := slices.Sorted(slices.Values(figures[name]))
-		fmt.Printf("| %s | %.2f | %.2f | %.2f | %.2f |\n", name, list[0], list[len(list)/2], list[(len(list)-1)*99/100], list[len(list)-1])
+		fmt.Printf("| %s | %.2f | %.2f | %.2f | %.2f |\n", name, list[0], list[len(list)/2], list[len(list)-1-len(list)/100], list[len(list)-1])
 	}
 }
