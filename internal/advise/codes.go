@@ -5,6 +5,7 @@ package advise
 const (
 	codeNoQuorum            = "no-quorum"
 	codeNodeUnreachable     = "node-unreachable"
+	codeLabFault            = "lab-fault"
 	codeAddressLost         = "address-lost"
 	codeComponentDown       = "component-down"
 	codeComponentCrashLoop  = "component-crash-loop"

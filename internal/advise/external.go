@@ -50,7 +50,7 @@ func (v *view) nobodyLooks() cluster.Finding {
 			continue
 		}
 		why = append(why, n.Name+" does not answer: "+silence(r))
-		do = append(do, "kuorum lab start --wait=false "+n.Name)
+		do = append(do, v.revive(labStartAll, n.Name))
 	}
 	return cluster.Finding{
 		Code: codeNoQuorum, Severity: cluster.SeverityCritical,

@@ -42,8 +42,48 @@ func (v *view) unreachable() []cluster.Finding {
 			Node:     r.Name,
 			What:     fmt.Sprintf("%s does not answer", r.Name),
 			Why:      silence(r),
-			Do:       "kuorum lab start " + r.Name,
+			Do:       v.revive(labStart, r.Name),
 		})
+	}
+	return all
+}
+
+const (
+	labStart    = "kuorum lab start "
+	labStartAll = labStart + "--wait=false " // where none is ready before the others run
+)
+
+// revive is the commands that bring those nodes back: start for each, unless it was broken on purpose.
+func (v *view) revive(start string, nodes ...string) string {
+	var commands, faults []string
+	for _, name := range nodes {
+		r := v.report(name)
+		if len(r.Faults) == 0 {
+			commands = append(commands, start+name)
+		}
+		for _, f := range r.Faults {
+			faults = append(faults, f.ID)
+		}
+	}
+	if slices.Sort(faults); len(faults) > 0 {
+		commands = append(commands, "kuorum fault heal "+strings.Join(slices.Compact(faults), " "))
+	}
+	return strings.Join(commands, "; ")
+}
+
+// labFaults are easily forgotten, and explain the other findings as a rule.
+func (v *view) labFaults() []cluster.Finding {
+	var all []cluster.Finding
+	for _, r := range v.nodes {
+		for _, f := range r.Faults {
+			found := cluster.Finding{
+				Code: codeLabFault, Severity: cluster.SeverityInfo,
+				What: "broken on purpose: " + f.What, Why: "somebody has ordered fault " + f.ID + ", and it lasts", Do: "kuorum fault heal " + f.ID,
+			}
+			if !slices.Contains(all, found) {
+				all = append(all, found)
+			}
+		}
 	}
 	return all
 }

@@ -1,6 +1,7 @@
 package advise
 
 import (
+	"cmp"
 	"fmt"
 	"strings"
 
@@ -95,7 +96,7 @@ func (v *view) position(s *cluster.EtcdStatus) string {
 }
 
 // regain is how the quorum comes back: machines at other addresses and machines
-// that are off first, then what the logs say.
+// that are off first, then what the logs say. A lab's faults on members that answer come last: they may be about anything.
 func (v *view) regain() string {
 	var off, logs, old, moved []string
 	for _, m := range v.missing() {
@@ -121,15 +122,26 @@ func (v *view) regain() string {
 	case len(moved) > 0 && v.sum.Voters-len(off) >= v.sum.Quorum: // all at once, or they would not find each other
 		return "kuorum node address " + strings.Join(moved, " ")
 	case len(off) == 1 && len(moved) == 0:
-		return "kuorum lab start " + off[0]
-	case len(off) > 0: // none is ready before the others run: do not wait
-		return "kuorum lab start --wait=false " + strings.Join(off, "; kuorum lab start --wait=false ")
+		return v.revive(labStart, off...)
+	case len(off) > 0:
+		return v.revive(labStartAll, off...)
 	case len(logs) > 0:
 		return "kuorum logs " + logs[0] + " etcd"
 	case len(old) > 0:
 		return "Put the newest data of " + strings.Join(old, " and ") + " back, or take what is there: docs/findings.md has the steps, at etcd-data-old."
 	}
-	return "kuorum etcd status"
+	return cmp.Or(v.revive(labStart, v.harmed()...), "kuorum etcd status")
+}
+
+// harmed are the nodes of missing voters on which a lab has faults.
+func (v *view) harmed() []string {
+	var nodes []string
+	for _, m := range v.missing() {
+		if len(v.report(m.node).Faults) > 0 {
+			nodes = append(nodes, m.node)
+		}
+	}
+	return nodes
 }
 
 // reserve is what to know of a number of voters that holds, and is worse than

@@ -155,14 +155,7 @@ func (a *app) meansOwn(dir string) error {
 }
 
 func labTarget(l *lab.Lab) target {
-	t := target{
-		spec:   l.Nodes(),
-		agents: l.Agents,
-		reports: func(ctx context.Context) ([]cluster.NodeReport, error) {
-			status, err := l.Status(ctx)
-			return status.Reports(), err
-		},
-	}
+	t := target{spec: l.Nodes(), agents: l.Agents, reports: l.Reports}
 	t.etcd = func(endpoints ...string) (*etcd.Client, error) {
 		config := etcd.Config{Endpoints: endpoints, Dial: l.Dial, Lull: t.awaitLull}
 		return dialEtcd(config, l.Client("etcd-ca.crt"), l.Client("etcd.crt"), l.Client("etcd.key"))

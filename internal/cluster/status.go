@@ -233,6 +233,14 @@ type NodeReport struct {
 	// ClockOffset is by how much the node's clock is ahead of the asker's, to
 	// half of the answer's time.
 	ClockOffset Duration `json:"clockOffset"`
+	// Faults are those of "kuorum fault" that last on its machine, if that is on. Only the host of a lab knows them.
+	Faults []LabFault `json:"faults,omitempty"`
+}
+
+// LabFault is something that was broken on purpose.
+type LabFault struct {
+	ID   string `json:"id"`
+	What string `json:"what"` // "cut of cp1|cp2"
 }
 
 // State of a cluster in one word.

@@ -113,6 +113,17 @@ func Select(faults []Fault, machines, names []string) ([]Fault, error) {
 	return slices.DeleteFunc(slices.Clone(faults), func(f Fault) bool { return len(names) > 0 && !slices.ContainsFunc(names, f.isCalled) }), nil
 }
 
+// On returns those of faults that are active and about that machine, as a side of a cut too.
+func On(faults []Fault, machine string) []cluster.LabFault {
+	var on []cluster.LabFault
+	for _, f := range faults {
+		if f.Active() && slices.Contains(slices.Concat(f.Resolved.Left, f.Resolved.Right), machine) {
+			on = append(on, cluster.LabFault{ID: f.ID, What: fmt.Sprintf("%s of %s", f.Kind, f.Text())})
+		}
+	}
+	return on
+}
+
 func (f Fault) isCalled(name string) bool {
 	node, component, named := strings.Cut(name, "/")
 	typed, _ := Parse(f.Kind, f.Target) // it was carried out

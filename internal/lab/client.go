@@ -85,7 +85,7 @@ type MachineStatus struct {
 
 // Reports are the lab's nodes as they answered, for advise.Review. One that shuts down counts as off: its
 // etcd answers for some seconds more.
-func (s Status) Reports() []cluster.NodeReport {
+func (s Status) Reports(faults ...fault.Fault) []cluster.NodeReport {
 	var reports []cluster.NodeReport
 	for _, m := range s.Machines {
 		if !m.Node {
@@ -94,6 +94,8 @@ func (s Status) Reports() []cluster.NodeReport {
 		report := cluster.NodeReport{Name: m.Name, Role: m.Role, Address: m.Address, Error: m.Error, Status: m.Agent, ClockOffset: m.ClockOffset}
 		if m.Power == PowerOff {
 			report.Error = "the machine is off"
+		} else {
+			report.Faults = fault.On(faults, m.Name)
 		}
 		if m.Stopping {
 			report.Error, report.Status = "the machine shuts down", nil
@@ -101,6 +103,21 @@ func (s Status) Reports() []cluster.NodeReport {
 		reports = append(reports, report)
 	}
 	return reports
+}
+
+// asidePatience is for what only adds a hint to a command's work.
+const asidePatience = 500 * time.Millisecond
+
+// Reports are those of Status, with the faults of each node unless the lab process is too busy making one to tell.
+func (l *Lab) Reports(ctx context.Context) ([]cluster.NodeReport, error) {
+	s, err := l.Status(ctx)
+	if err != nil {
+		return nil, err
+	}
+	limited, cancel := context.WithTimeout(ctx, asidePatience)
+	defer cancel()
+	faults, _ := l.Faults(limited)
+	return s.Reports(faults...), nil
 }
 
 // Power is Status without what agents say: they are not asked, and one that hangs is not waited for.

@@ -20,6 +20,7 @@ import (
 	"k8s.io/client-go/tools/clientcmd"
 
 	"kuorum/internal/cluster"
+	"kuorum/internal/fault"
 	"kuorum/internal/keyring"
 	"kuorum/internal/membership"
 	"kuorum/internal/pki"
@@ -458,6 +459,23 @@ func TestReportsOfOneThatShutsDown(t *testing.T) {
 	}}
 	if got := s.Reports(); len(got) != 2 || got[0].Status == nil || got[1].Status != nil || got[1].Error != "the machine shuts down" {
 		t.Errorf("reports are %+v", got)
+	}
+}
+
+// TestReportsHaveFaults that last, of machines that are on: one that is off must be started whatever else it has.
+func TestReportsHaveFaults(t *testing.T) {
+	s := Status{Machines: []MachineStatus{
+		{Name: "cp1", Power: PowerOff, Node: true}, {Name: "cp2", Power: PowerOn, Node: true}, {Name: "cp3", Power: PowerOn, Node: true},
+	}}
+	cut := fault.Order{Kind: fault.Cut}
+	over := fault.Fault{ID: "f1", Order: cut, Resolved: fault.Target{Left: []string{"cp3"}}, End: time.Now()}
+	lasts := fault.Fault{ID: "f2", Order: cut, Resolved: fault.Target{Left: []string{"cp1"}, Right: []string{"cp2"}}}
+	var got [][]cluster.LabFault
+	for _, r := range s.Reports(over, lasts) {
+		got = append(got, r.Faults)
+	}
+	if diff := cmp.Diff([][]cluster.LabFault{nil, {{ID: "f2", What: "cut of cp1|cp2"}}, nil}, got); diff != "" {
+		t.Errorf("(-want +got):\n%s", diff)
 	}
 }
 

@@ -285,6 +285,12 @@ func (l *lab) cutCable(t *testing.T) {
 	victim := others(l.awaitEtcd(t, "healthy").Leader)[1]
 	f := l.fault(t, "cut", victim)
 	l.awaitCause(t, "node-unreachable "+victim)
+	eventually(t, noticed, func() error {
+		if said := fmt.Sprint(l.status(t).Findings); !strings.Contains(said, "kuorum fault heal "+f.ID) || strings.Contains(said, "lab start") {
+			return fmt.Errorf("the status advises: %s", said)
+		}
+		return nil
+	})
 	if r := l.tryOn(t, others(victim)[0], "curl", "-sk", "--max-time", "2", "https://"+victim+":6444/livez"); r.code == 0 {
 		t.Errorf("it answers: %s", r.out)
 	}
