@@ -154,6 +154,9 @@ func (a *app) tool(cmd *cobra.Command, name string, args []string) error {
 func (a *app) kubectl(l *lab.Lab, args []string) error {
 	f, err := os.Open(l.Kubeconfig())
 	if err == nil {
+		if l.LacksAPI(a.context) {
+			a.talk("warning: no API server is ready in lab %s: what needs one may take a minute to fail\n  see: kuorum status\n", l.Name)
+		}
 		files := a.kubeconfigs(l.UserKubeconfig(), l.Kubeconfig())
 		return errors.Join(f.Close(), a.becomeBundled("kubectl", args, map[string]string{"KUBECONFIG": files}))
 	}

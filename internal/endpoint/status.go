@@ -94,6 +94,9 @@ func (p *pool) outlook() (lit bool, r reach) {
 	return lit || common && r == reachAll, r
 }
 
+// Reached tells whether any API server answers its clients, by the last checks. It does not block.
+func (b *Balancer) Reached() bool { return b.pool.reached() }
+
 // reached tells whether a backend serves.
 func (p *pool) reached() bool {
 	p.mu.Lock()

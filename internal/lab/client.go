@@ -120,6 +120,14 @@ func (l *Lab) Reports(ctx context.Context) ([]cluster.NodeReport, error) {
 	return s.Reports(faults...), nil
 }
 
+// LacksAPI tells whether the lab process says, within half a second, that no API server serves its clients.
+func (l *Lab) LacksAPI(ctx context.Context) bool {
+	limited, cancel := context.WithTimeout(ctx, asidePatience)
+	defer cancel()
+	var reached bool
+	return l.call(limited, http.MethodGet, "/v1/api", &reached) == nil && !reached
+}
+
 // Power is Status without what agents say: they are not asked, and one that hangs is not waited for.
 func (l *Lab) Power(ctx context.Context) (Status, error) { return l.statusAsking(ctx, "") }
 

@@ -279,6 +279,7 @@ func (d *daemon) each(ctx context.Context, do func(*Machine, context.Context) er
 func (d *daemon) handler() http.Handler {
 	mux := http.NewServeMux()
 	d.faults.Handle(mux, answer)
+	mux.HandleFunc("GET /v1/api", func(w http.ResponseWriter, _ *http.Request) { answer(w, d.balancer.Reached(), nil) })
 	mux.HandleFunc("GET /v1/status", func(w http.ResponseWriter, r *http.Request) {
 		answer(w, d.status(r.Context(), r.URL.Query()["ask"]...), nil)
 	})
