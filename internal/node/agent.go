@@ -356,7 +356,7 @@ func (a *Agent) work(group *errgroup.Group, ctx context.Context) { //nolint:revi
 	}
 	if a.server != nil {
 		group.Go(func() error { return a.applyObjects(ctx) })
-		background(group, ctx, a.sweep, a.seed, a.fence, a.learnClients, a.keepService, a.giveAddresses, a.watchOutages)
+		background(group, ctx, a.sweep, a.seed, a.fence, a.learnClients, a.keepService, a.giveAddresses, a.server.outages.Run)
 	}
 	if a.server != nil && a.member != nil {
 		background(group, ctx, a.watchSpec)

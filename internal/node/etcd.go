@@ -22,6 +22,7 @@ import (
 	"kuorum/internal/kubeapi"
 	"kuorum/internal/lease"
 	"kuorum/internal/membership"
+	"kuorum/internal/outage"
 	"kuorum/internal/supervise"
 )
 
@@ -71,6 +72,7 @@ type server struct {
 	api      apiClient
 	leases   lease.API // through the balancer: the own API server may be what died
 	service  *apiservice.Keeper
+	outages  *outage.Watch
 
 	spec    *atomic.Pointer[cluster.Spec] // as the agent has it
 	address string                        // the node's own
@@ -99,6 +101,7 @@ func (a *Agent) newServer(m component.Machine) (*server, error) {
 	}
 	s.api, s.leases = apiClient{api}, throughBalancer(api)
 	s.service = newKeeper(a.options, m.Node.Name, a.agents, api)
+	s.outages = a.newOutages(s)
 	s.members = newMembership(m, a.options, s, a.agents)
 	return s, nil
 }
@@ -200,7 +203,7 @@ func (a *Agent) claim(ctx context.Context) {
 	})
 }
 
-// holdBack keeps the API server from starting on another cluster's data, etcd from
+// holdBack keeps the API server from starting on another cluster's data or during an outage, etcd from
 // starting on older data than it had, and whoever may hold the virtual IP from starting
 // where the others do not know of it: it would hear nobody, and take the address. Of a removed node that still votes
 // it keeps nearly all. The peers of an etcd that starts are kept from waiting for it.
@@ -211,6 +214,8 @@ func (a *Agent) holdBack(processes []supervise.Process) []supervise.Process {
 			p.May = func(context.Context) error { return errStruck }
 		case p.Name == "kube-apiserver" && a.server != nil && a.server.external != nil:
 			p.May = func(context.Context) error { return a.server.external.known() }
+		case p.Name == "kube-apiserver" && a.server != nil:
+			p.May = a.server.outages.May
 		case p.Name == "etcd" && a.member != nil && a.member.data != nil:
 			p.May, p.Starting = a.member.data.May, component.PeerPort(a.machine.Node, a.options.Log).Shut
 		case p.Name == "keepalived" && a.vip != nil:

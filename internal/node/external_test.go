@@ -13,6 +13,7 @@ import (
 	"kuorum/internal/component"
 	"kuorum/internal/etcd"
 	"kuorum/internal/membership"
+	"kuorum/internal/outage"
 	"kuorum/internal/pki"
 	"kuorum/internal/supervise"
 )
@@ -49,14 +50,14 @@ func TestKnownToBeOurs(t *testing.T) {
 	(*external)(nil).note(silent) // a cluster with an etcd of its own
 }
 
-// TestAPIServerIsHeldBack, and nothing else, and in no other cluster.
+// TestAPIServerIsHeldBack, and nothing else, and in no other cluster whose etcd is well.
 func TestAPIServerIsHeldBack(t *testing.T) {
 	t.Parallel()
 	e := &external{err: errNotAsked}
 	list := func() []supervise.Process { return []supervise.Process{{Name: "containerd"}, {Name: "kube-apiserver"}} }
-	for _, a := range []*Agent{{}, {server: &server{}}} {
+	for _, a := range []*Agent{{}, {server: &server{outages: &outage.Watch{}}}} {
 		for _, p := range a.holdBack(list()) {
-			if p.May != nil {
+			if p.May != nil && p.May(t.Context()) != nil {
 				t.Errorf("%s is held back", p.Name)
 			}
 		}

@@ -104,7 +104,7 @@ func tell(c supervise.State) cluster.ComponentStatus {
 }
 
 // leaders are upstream's elections as the API server has them in its cache,
-// which it also has without a quorum. An API server that does not answer tells
+// which it also has for 30 s without a quorum. An API server that does not answer tells
 // of none: its component says why.
 func (s *server) leaders(ctx context.Context, elections map[string]cluster.LeaderElection) []cluster.LeaseStatus {
 	programs := slices.Sorted(maps.Keys(elections))
@@ -252,13 +252,13 @@ func (a *Agent) standAside(ctx context.Context) {
 	}
 }
 
-// watchOutages has this server's API server start anew when its etcd is back after long.
-func (a *Agent) watchOutages(ctx context.Context) {
+// newOutages has the API server of s start anew when its etcd is back after long.
+func (a *Agent) newOutages(s *server) *outage.Watch {
 	const name = "kube-apiserver"
-	outage.Watch{
-		Etcd: a.server.etcd, Process: func() int { return a.processOf(name) }, Log: a.options.Log,
+	return &outage.Watch{
+		Etcd: s.etcd, Unsure: s.external != nil, Process: func() int { return a.processOf(name) }, Log: a.options.Log,
 		Restart: func(ctx context.Context) error { return a.supervisor.Restart(ctx, name, nil) },
-	}.Run(ctx)
+	}
 }
 
 // yieldEtcd gives the lead of etcd, if it is here, to a voter at one of these addresses; why is written down, and logged at that level.

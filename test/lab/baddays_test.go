@@ -57,9 +57,10 @@ func TestTwoOfThreeServersOff(t *testing.T) {
 	// After 7 s while etcd still believes in its leader; then kube-apiserver asks again until its own limit of 34 s.
 	const refused = 45 * time.Second
 	begin := time.Now()
-	if r := try(t, on("create", "configmap", "during", "--from-literal=a=b", "--request-timeout=60s")...); r.code == 0 || time.Since(begin) > refused || r.talk == "" {
+	if r := try(t, on("create", "configmap", "during", "--from-literal=a=b", "--request-timeout=60s")...); r.code == 0 || time.Since(begin) > refused || !strings.Contains(r.talk, "error: ") {
 		t.Errorf("a write ended with %d after %v: %s", r.code, time.Since(begin), r.talk)
 	}
+	l.awaitAPIStopped(t, "cp3")
 	over(func() { l.run(t, "lab", "start", "--wait=false", "cp2") })
 	eventually(t, 90*time.Second, func() error {
 		// One that was given up may have been written all the same.
@@ -69,6 +70,22 @@ func TestTwoOfThreeServersOff(t *testing.T) {
 		return nil
 	})
 	l.kubectl(t, "delete", "configmap", "after")
+}
+
+// awaitAPIStopped: the last API server does not have its clients pause for longer and longer, and who uses kubectl hears why none answers.
+func (l *lab) awaitAPIStopped(t *testing.T, server string) {
+	t.Helper()
+	patiently(t, time.Minute, func() error {
+		for _, c := range l.answering(t, server).Agent.Components {
+			if c.Name == "kube-apiserver" && (c.PID != 0 || !strings.Contains(c.Message, "until its etcd has a leader")) {
+				return fmt.Errorf("the API server is %+v", c)
+			}
+		}
+		if r := try(t, "-c", l.name, "kubectl", "get", "--raw", "/readyz", "--request-timeout=1s"); !strings.Contains(r.talk, "no API server is ready") {
+			return fmt.Errorf("kubectl says: %s", r.talk)
+		}
+		return nil
+	})
 }
 
 // outage is called before a server loses etcd. over lets that last until its agent calls it long, ends it
