@@ -84,6 +84,8 @@ func recipes() []recipe {
 		files:  []file{{to: "usr/local/bin/nnp", from: "nonewprivs", mode: 0o4755}},
 		config: v1.Config{Cmd: []string{"nnp"}},
 	}, {
+		names: []string{"e2e-test-images/nonroot:1.5"}, packages: shell(), config: v1.Config{User: "1234"},
+	}, {
 		names:  []string{"e2e-test-images/regression-issue-74839:1.4"},
 		files:  []file{{to: "regression-issue-74839", from: "regression-issue-74839"}},
 		config: v1.Config{Entrypoint: []string{"/regression-issue-74839"}},
