@@ -57,8 +57,9 @@ func TestAPIServerIsHeldBack(t *testing.T) {
 	list := func() []supervise.Process { return []supervise.Process{{Name: "containerd"}, {Name: "kube-apiserver"}} }
 	for _, a := range []*Agent{{}, {server: &server{outages: &outage.Watch{}}}} {
 		for _, p := range a.holdBack(list()) {
-			if p.May != nil && p.May(t.Context()) != nil {
-				t.Errorf("%s is held back", p.Name)
+			asks := a.server != nil && p.Name == "kube-apiserver" // whether there is an outage
+			if (p.May != nil) != asks || asks && p.May(t.Context()) != nil {
+				t.Errorf("%s is held back, or an outage could not hold it", p.Name)
 			}
 		}
 	}
