@@ -39,6 +39,20 @@ func (s *Supervisor) Restart(ctx context.Context, name string, between func(cont
 	return between(ctx)
 }
 
+// Hold ends the process of that name as Restart does, and fails as that does. It returns once the
+// process is gone, and keeps the next one from starting until ctx ends.
+func (s *Supervisor) Hold(ctx context.Context, name string) error {
+	ended := make(chan error, 2)
+	go func() {
+		ended <- s.Restart(ctx, name, func(ctx context.Context) error {
+			ended <- nil
+			<-ctx.Done()
+			return nil
+		})
+	}()
+	return <-ended
+}
+
 // Runs is the number of the process of that name, and a time since which it runs at least; 0: none does.
 func (s *Supervisor) Runs(name string) (pid int, since time.Time) {
 	u := s.unit(name)

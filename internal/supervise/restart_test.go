@@ -191,6 +191,29 @@ func TestRestart(t *testing.T) {
 	})
 }
 
+func TestHold(t *testing.T) {
+	f := &fakeSystem{}
+	inBubble(t, f, []Process{{Name: "a"}}, func(t *testing.T, s *Supervisor) {
+		held, letGo := context.WithCancel(t.Context())
+		defer letGo()
+		if err := s.Hold(held, "a"); err != nil {
+			t.Fatal(err)
+		}
+		pass(time.Minute)
+		if st := s.States()[0]; st.PID != 0 {
+			t.Errorf("meanwhile it is %+v", st)
+		}
+		if err := s.Hold(held, "a"); err == nil {
+			t.Error("it is held twice")
+		}
+		letGo()
+		synctest.Wait()
+		if diff := cmp.Diff([]time.Duration{0, time.Minute}, f.startTimes()); diff != "" {
+			t.Error(diff)
+		}
+	})
+}
+
 // TestRestartThatIsGivenUp: the process may run on, and its death is one.
 func TestRestartThatIsGivenUp(t *testing.T) {
 	var g graves
