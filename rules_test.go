@@ -25,7 +25,7 @@ var layers = []string{
 	"cluster host nftable pause relay step testnet yamljson",
 	"pki supervise bundle agent advise datadir ledger lull outage parting peerport priority registry vrrp tickle handover loadbalancer netpolicy sizing survival",
 	"component doctor drawing endpoint etcd fault history keyring kubeapi kubeconfig lesson review",
-	"addresspool apiservice design export lease membership podnet relocation zones",
+	"addresspool apiservice design export lease membership podnet relocation shutdown zones",
 	"node lab report",
 	"cli",
 }

@@ -43,8 +43,8 @@ func (a *app) nodeRemove() *cobra.Command {
 		Use:   "remove NAME",
 		Short: "Take a node out of the cluster, dead or alive",
 		Long: `Takes a node out of etcd's member list, of cluster.yaml and of Kubernetes. A node that
-lives sees that within seconds, stops its components and puts its state away. A dead one must not
-come back with its old data: join it anew.`,
+lives takes its pods out of their Services first; then it stops its components and puts its state
+away. A dead one must not come back with its old data: join it anew.`,
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: a.completeNodes,
 		RunE: func(cmd *cobra.Command, args []string) error {

@@ -31,6 +31,8 @@ const (
 	JSON       = "application/json"
 	Apply      = "application/apply-patch+yaml"
 	MergePatch = "application/merge-patch+json"
+	// StrategicPatch merges the lists of Kubernetes' own types, where MergePatch replaces them.
+	StrategicPatch = "application/strategic-merge-patch+json"
 )
 
 // ErrNotFound is the end of a request for an object that does not exist.
@@ -95,7 +97,7 @@ func (c *Client) Create(ctx context.Context, path, body string, into any) error 
 	return c.call(ctx, request{http.MethodPost, path, JSON, body}, into)
 }
 
-// Patch changes the object at path by a body of that kind: Apply or MergePatch.
+// Patch changes the object at path by a body of that kind: Apply, MergePatch or StrategicPatch.
 func (c *Client) Patch(ctx context.Context, path, kind, body string) error {
 	return c.call(ctx, request{http.MethodPatch, path, kind, body}, nil)
 }

@@ -19,7 +19,7 @@ const (
 	SpecPath      = "/v1/cluster"       // GET, answers a cluster.Spec; as a node
 	LookPath      = "/v1/cluster/look"  // POST; this balancer asks for cluster.yaml now; as a server, itself or an administrator
 	GonePath      = "/v1/cluster/gone"  // GET with Removal.Query, answers Register.Gone of that name; as a node
-	WithdrawPath  = "/v1/withdraw"      // POST; this node is about to be removed, and leaves the virtual routers; as a server, itself or an administrator
+	WithdrawPath  = "/v1/withdraw"      // POST; this node is about to be removed, and leaves its pods' Services and the virtual routers; as a server, itself or an administrator
 	RemovePath    = "/v1/nodes/remove"  // POST Removal, answers Removed; GET with Removal.Query: what that would do; as a server or an administrator
 	TokensPath    = "/v1/tokens"        // GET, answers []Token; POST TokenOrder, answers NewToken; as a server or an administrator
 	LeftPath      = "/v1/left"          // POST LeftReport: the components of a removed server have stopped, but for etcd; as that server

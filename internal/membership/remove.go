@@ -19,14 +19,14 @@ import (
 const (
 	// leaveLife is how long a removed server may take to stop its components.
 	leaveLife = 25 * time.Second
-	// withdrawPatience is for a server that is to be removed: it takes 4 s at most to hand
-	// over what it leads, and 5 s for its balancer to end once that has parted from its clients.
-	withdrawPatience = 10*time.Second + parting.Longest
+	// withdrawPatience is for a node that is to be removed: it takes 10 s at most for its kubelet to end, as many to leave its
+	// pods' Services, 4 s to hand over what it leads, and 5 s for its balancer to end once that has parted from its clients.
+	withdrawPatience = 30*time.Second + parting.Longest
 )
 
 // Remove takes a node out of the cluster: out of cluster.yaml, out of etcd's
-// member list, and its object out of Kubernetes. A server that lives leaves the virtual router
-// before; it sees the first, stops all but etcd so that its clients go elsewhere in peace, and says
+// member list, and its object out of Kubernetes. A server or worker that lives leaves its pods' Services and the virtual routers
+// before. A server sees the first, stops all but etcd so that its clients go elsewhere in peace, and says
 // so (Left); an etcd node has nothing else to stop. It refuses (exit 5) what would cost the quorum, unless forced, and
 // to remove the server that is asked, since it could not tell the end.
 func (s *Service) Remove(ctx context.Context, r Removal) (Removed, error) {
@@ -57,8 +57,8 @@ func (s *Service) Remove(ctx context.Context, r Removal) (Removed, error) {
 	if sums.Behind != "" && !r.Force {
 		return sums, notYet(node, sums.Behind)
 	}
-	parts := node.Role == cluster.RoleServer && s.Agents.Report(ctx, node).Error == ""
-	if parts && spec.ServersHoldVIP() || s.mayHoldServices(ctx, spec, node) {
+	withdraws := node.Role.RunsPods() && s.Agents.Report(ctx, node).Error == ""
+	if withdraws {
 		s.tell(ctx, node, WithdrawPath, withdrawPatience)
 	}
 	l, err := s.strike(ctx, node)
@@ -68,19 +68,13 @@ func (s *Service) Remove(ctx context.Context, r Removal) (Removed, error) {
 	if node.Role == cluster.RoleBalancer {
 		s.tell(ctx, node, LookPath, time.Second)
 	}
-	if parts {
+	if withdraws && node.Role == cluster.RoleServer {
 		s.awaitLeft(ctx, l)
 	}
 	if err := s.finishLeave(ctx, l); err != nil || !spec.HasMember(node) {
 		return sums, err
 	}
 	return sums, s.removeLate(ctx, join{Name: node.Name, PeerURL: peerURL(node)})
-}
-
-// mayHoldServices tells whether a node lives and takes its turn with the addresses of Services. Nobody waits for
-// one without a member to stop: it would hold them on when the others have no way to it any more, and pods' answers do not reach it.
-func (s *Service) mayHoldServices(ctx context.Context, spec *cluster.Spec, node cluster.Node) bool {
-	return node.Role.RunsPods() && len(spec.Spec.Network.LoadBalancers.Addresses) > 0 && s.Agents.Report(ctx, node).Error == ""
 }
 
 // tell has a node that may hold an address know that it goes before the others do: one that

@@ -275,23 +275,19 @@ func TestRemove(t *testing.T) {
 }
 
 // TestRemoveHasTheNodeWithdraw: a server that lives leaves the virtual router while the
-// others still listen to it, which they do as long as it is on the list. Any node leaves the addresses of Services while they
+// others still listen to it, which they do as long as it is on the list. Any node leaves Services, and their addresses, while the others
 // have a way to it. One that does not do so is removed all the same.
 func TestRemoveHasTheNodeWithdraw(t *testing.T) {
 	t.Parallel()
-	pool := []string{"198.18.0.200"}
 	for name, c := range map[string]struct {
-		node        string
-		pool        []string
-		noVIP       bool
-		code, asked int
+		node  string
+		noVIP bool
+		code  int
 	}{
-		"a server":                   {"cp2", nil, false, http.StatusOK, 1},
-		"a server that cannot":       {"cp2", nil, false, http.StatusConflict, 1},
-		"a server with a pool alone": {"cp2", pool, true, http.StatusOK, 1},
-		"a server with neither":      {"cp2", nil, true, http.StatusOK, 0},
-		"a worker":                   {"w1", pool, false, http.StatusOK, 1},
-		"a worker without a pool":    {"w1", nil, false, http.StatusOK, 0},
+		"a server":                      {"cp2", false, http.StatusOK},
+		"a server that cannot":          {"cp2", false, http.StatusConflict},
+		"a server without a virtual IP": {"cp2", true, http.StatusOK},
+		"a worker":                      {"w1", false, http.StatusOK},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -301,9 +297,6 @@ func TestRemoveHasTheNodeWithdraw(t *testing.T) {
 				next := *spec
 				if c.noVIP {
 					next.Spec.Endpoint = cluster.Endpoint{Type: cluster.EndpointLocal}
-				}
-				if c.pool != nil {
-					next.Spec.Network.LoadBalancers = cluster.LoadBalancers{Addresses: c.pool, ID: 77}
 				}
 				return &next, nil, nil
 			})
@@ -320,8 +313,8 @@ func TestRemoveHasTheNodeWithdraw(t *testing.T) {
 			w.answers(t, c.node, mux)
 			_, err = w.service.Remove(within(t), Removal{Name: c.node})
 			must(t, err)
-			if _, in := w.now(t).Node(c.node); in || len(listed) != c.asked || c.asked > 0 && !<-listed {
-				t.Errorf("it is on the list: %v; it was not asked %d times, while it was", in, c.asked)
+			if _, in := w.now(t).Node(c.node); in || len(listed) != 1 || !<-listed {
+				t.Errorf("it is on the list: %v; or it was not asked once, while it was", in)
 			}
 		})
 	}

@@ -276,6 +276,7 @@ func (a *Agent) Run(ctx context.Context) error {
 		case <-inner.Done():
 		case <-a.options.Stop:
 			stopped = true
+			a.leaveServices(inner)
 			a.yieldLeads(inner)
 		case <-a.removed:
 		case initial := <-a.startOver:

@@ -34,7 +34,7 @@ func (a *Agent) serveAPI(ctx context.Context) error {
 		mux.Handle("GET "+clientsPath, membersOnly(a.tellClients(ctx, balancerControl)))
 	}
 	if a.machine.Node.Role.RunsPods() {
-		mux.Handle("POST "+membership.WithdrawPath, membersOnly(a.withdraw(ctx, awayFor)))
+		mux.Handle("POST "+membership.WithdrawPath, membersOnly(a.withdraw(ctx, awayFor, a.stays)))
 	}
 	var addresses []string
 	for _, address := range append([]string{"127.0.0.1"}, a.place.addresses...) {
@@ -252,4 +252,46 @@ func (a *Agent) gone(ctx context.Context, name string) (times int, err error) {
 	others := agent.Servers{Client: a.agents, Nodes: a.spec.Load().Servers(), But: name, Patience: askPatience}
 	err = others.Call(ctx, membership.GonePath+membership.Removal{Name: name}.Query(), nil, &times)
 	return times, err
+}
+
+// awayFor is how long the balancer of a node that withdraws stays away. By then the node
+// has been removed and has noticed that (askEvery, askPatience), or it was not removed after all.
+const awayFor = 15 * time.Second
+
+// withdraw answers membership.WithdrawPath until ctx ends, which is when the agent does. The other
+// servers do not listen to one that was removed, and it hears nobody: it would take the virtual
+// IP beside them. So its balancer, which keeps that, has ended before: the answer is given then. A worker's may have the addresses
+// of Services. What needs the balancer comes first: the pods leave their Services, and what leads here is handed over.
+// kubelet comes back later than the balancer, once stays is nil: that of a removed node would register it anew.
+func (a *Agent) withdraw(ctx context.Context, away time.Duration, stays func(context.Context) error) http.HandlerFunc {
+	return serve(func(r *http.Request, _ nothing) (nothing, error) {
+		if err := a.mayMoveLeads(r); err != nil {
+			return nothing{}, err
+		}
+		withdrawn, balancerBack := context.WithCancel(ctx)
+		inDoubt, kubeletBack := context.WithCancel(ctx)
+		defer time.AfterFunc(away, func() { // from the answer on
+			balancerBack()
+			a.retry(ctx, "make sure that this node stays", stays)
+			kubeletBack()
+		})
+		a.leaveServices(inDoubt)
+		if a.server != nil {
+			limited, cancel := context.WithTimeout(r.Context(), yieldPatience)
+			defer cancel()
+			a.yieldVIP(limited)
+			a.yieldLeases(limited)
+		}
+		context.AfterFunc(withdrawn, a.tables.Load().Bypass(ctx))
+		return nothing{}, a.supervisor.Hold(withdrawn, "endpoint")
+	})
+}
+
+// stays is nil when a quorum has this node in cluster.yaml.
+func (a *Agent) stays(ctx context.Context) error {
+	spec, err := a.quorumSpec(ctx)
+	if err == nil && !a.isIn(spec) {
+		return errRemoved
+	}
+	return err
 }

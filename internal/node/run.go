@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net/http"
 	"net/netip"
 	"os"
 	"path/filepath"
@@ -15,9 +14,10 @@ import (
 	"kuorum/internal/cluster"
 	"kuorum/internal/component"
 	"kuorum/internal/host"
+	"kuorum/internal/kubeapi"
 	"kuorum/internal/membership"
-	"kuorum/internal/pause"
 	"kuorum/internal/podnet"
+	"kuorum/internal/shutdown"
 )
 
 // lookEvery is how often a machine that is no node looks whether it has become
@@ -338,36 +338,30 @@ func resolver(file string) string {
 	return file
 }
 
-// awayFor is how long the balancer of a node that withdraws stays away. By then the node
-// has been removed and has noticed that (askEvery, askPatience), or it was not removed after all.
-const awayFor = 15 * time.Second
+// leaveServices has Services lead past this node's pods, which are about to end. Its kubelet stays away until ctx ends. It comes
+// before leads are handed over: a new controller-manager takes seconds to begin.
+func (a *Agent) leaveServices(ctx context.Context) {
+	if !a.machine.Node.Role.RunsPods() || !a.joined() { // else the machine whose name this one takes may live still
+		return
+	}
+	if err := a.announceShutdown(ctx); err != nil {
+		a.options.Log.Warn("clients of Services may be led here until the node is missed", "reason", err)
+		return
+	}
+	a.options.Log.Info("no Service leads to this node's pods any more")
+}
 
-// withdraw answers membership.WithdrawPath until ctx ends, which is when the agent does. The other
-// servers do not listen to one that was removed, and it hears nobody: it would take the virtual
-// IP beside them. So its balancer, which keeps that, has ended before: the answer is given then. What
-// leads here needs the balancer, and is handed over first. A worker's balancer may have the addresses of Services.
-func (a *Agent) withdraw(ctx context.Context, away time.Duration) http.HandlerFunc {
-	return serve(func(r *http.Request, _ nothing) (nothing, error) {
-		if err := a.mayMoveLeads(r); err != nil {
-			return nothing{}, err
-		}
-		if a.server != nil {
-			limited, cancel := context.WithTimeout(r.Context(), yieldPatience)
-			defer cancel()
-			a.yieldVIP(limited)
-			a.yieldLeases(limited)
-		}
-		ended := make(chan error, 2)
-		go func() {
-			defer a.tables.Load().Bypass(ctx)()
-			ended <- a.supervisor.Restart(ctx, "endpoint", func(ctx context.Context) error {
-				ended <- nil
-				pause.For(ctx, away)
-				return nil
-			})
-		}()
-		return nothing{}, <-ended
-	})
+func (a *Agent) announceShutdown(ctx context.Context) error {
+	await(ctx, time.Second, func() bool { pid, _ := a.supervisor.Runs("kubelet"); return pid != 0 }) // a new agent has not adopted it yet
+	if err := a.supervisor.Hold(ctx, "kubelet"); err != nil {
+		a.options.Log.Info("kubelet may come back, and call its pods ready", "reason", err)
+	}
+	kubelet, err := kubeapi.New(filepath.Join(a.etc, "kubelet.conf"), shutdown.RequestPatience)
+	if err != nil {
+		return err
+	}
+	proxy := kubeapi.Lazy{Kubeconfig: filepath.Join(a.etc, "kube-proxy.conf"), Patience: shutdown.RequestPatience}
+	return shutdown.Node{Name: a.machine.Node.Name, Kubelet: kubelet, Proxy: proxy, Reached: component.APIReached()}.Announce(ctx)
 }
 
 // dropVIP is for a server that was removed without having withdrawn: the others do not

@@ -337,12 +337,16 @@ type patient struct{ *httptest.ResponseRecorder }
 func (patient) SetReadDeadline(time.Time) error { return nil }
 
 // TestWithdraw: the balancer of a server that is about to be removed has ended when that is
-// answered. It stays away until the agent ends, and comes back if the server is not removed.
+// answered. It stays away until the agent ends, and comes back if the server is not removed. Its kubelet waits until that is certain.
 func TestWithdraw(t *testing.T) {
 	v := newVillage(t)
 	a := v.agents["cp2"]
 	a.server.leases = &election{} // nobody leads
-	s, err := supervise.New(t.TempDir(), slog.New(slog.DiscardHandler), []supervise.Process{{Name: "endpoint", Path: "/bin/sleep", Args: []string{"100"}}})
+	a.complete = make(chan struct{})
+	close(a.complete)
+	s, err := supervise.New(t.TempDir(), slog.New(slog.DiscardHandler), []supervise.Process{
+		{Name: "endpoint", Path: "/bin/sleep", Args: []string{"100"}}, {Name: "kubelet", Path: "/bin/sleep", Args: []string{"100"}},
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -355,27 +359,36 @@ func TestWithdraw(t *testing.T) {
 			t.Error(err)
 		}
 	})
-	// next is the balancer that runs once another one than that does.
-	next := func(than int) int {
+	// next is the process of a component once another one than that runs.
+	next := func(name string, than int) int {
 		limited, done := context.WithTimeout(t.Context(), 20*time.Second)
 		defer done()
 		tick := time.NewTicker(10 * time.Millisecond)
 		defer tick.Stop()
 		for {
-			if err := s.Wait(limited); err != nil {
+			if err := s.Wait(limited, name); err != nil {
 				t.Fatal(err)
 			}
-			if pid := s.States()[0].PID; pid != than {
+			if pid, _ := s.Runs(name); pid != than && pid != 0 {
 				return pid
 			}
 			select {
 			case <-tick.C:
 			case <-limited.Done():
-				t.Fatal("the balancer has not ended and come back")
+				t.Fatal(name, "has not ended and come back")
 			}
 		}
 	}
 	lives := func(pid int) bool { return syscall.Kill(pid, 0) == nil }
+	verdicts := make(chan error)
+	stays := func(ctx context.Context) error {
+		select {
+		case err := <-verdicts:
+			return err
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
 	ask := func(caller string, away time.Duration) int {
 		etc := v.agents[caller].etc
 		pair, err := tls.LoadX509KeyPair(filepath.Join(etc, "pki", "agent.crt"), filepath.Join(etc, "pki", "agent.key"))
@@ -385,17 +398,24 @@ func TestWithdraw(t *testing.T) {
 		r := httptest.NewRequestWithContext(t.Context(), http.MethodPost, membership.WithdrawPath, strings.NewReader("{}"))
 		r.TLS = &tls.ConnectionState{VerifiedChains: [][]*x509.Certificate{{pair.Leaf}}}
 		w := patient{httptest.NewRecorder()}
-		a.withdraw(v.life, away)(w, r)
+		a.withdraw(v.life, away, stays)(w, r)
 		return w.Code
 	}
-	first := next(0)
+	first, kubelet := next("endpoint", 0), next("kubelet", 0)
 	if code := ask("w1", time.Hour); code == http.StatusOK || !lives(first) {
 		t.Errorf("a worker has the balancer of a server end: %d", code)
 	}
 	if code := ask("cp1", time.Millisecond); code != http.StatusOK || lives(first) {
 		t.Errorf("answered with %d, and the balancer runs: %v", code, lives(first))
 	}
-	second := next(first)
+	second := next("endpoint", first)
+	verdicts <- errRemoved
+	verdicts <- errRemoved // it has heard the first
+	if pid, _ := s.Runs("kubelet"); pid != 0 || lives(kubelet) {
+		t.Errorf("the kubelet of a node that may have been removed runs: %d", pid)
+	}
+	verdicts <- nil
+	next("kubelet", kubelet)
 	if code := ask("cp1", time.Hour); code != http.StatusOK || lives(second) {
 		t.Errorf("answered with %d, and the balancer runs: %v", code, lives(second))
 	}

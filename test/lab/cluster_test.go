@@ -58,6 +58,12 @@ func deployHello(t *testing.T, l *lab) {
 	if out.code != 0 {
 		t.Fatal(out.talk)
 	}
+	patiently(t, time.Minute, func() error { // a node that was shut down is Ready a moment before it takes pods
+		if keys := l.kubectl(t, "get", "nodes", "-o", `jsonpath={.items[*].spec.taints[?(@.effect=="NoSchedule")].key}`); strings.Contains(keys, "node.kubernetes.io/") {
+			return fmt.Errorf("nodes have the taints %s", keys)
+		}
+		return nil
+	})
 	l.kubectl(t, "apply", "-f", example(t, "hello.yaml"))
 	l.kubectl(t, "rollout", "status", "deployment/hello", "--timeout=60s")
 	t.Cleanup(func() {

@@ -249,10 +249,9 @@ func TestQuorumGuard(t *testing.T) {
 	l.run(t, "lab", "stop", "cp1")
 }
 
-// TestRebootAndStop takes a server away cleanly and brings it back, also one whose agent has died just then.
-func TestRebootAndStop(t *testing.T) {
+// TestStopWithoutAnAgent takes a server away cleanly whose agent has died just then, and brings it back.
+func TestStopWithoutAnAgent(t *testing.T) {
 	l := threeServers(t)
-	l.run(t, "lab", "reboot", "cp1")
 	// Its init waits for 4 s or more before the agent after the seventh.
 	l.on(t, "cp2", "timeout", "100", "sh", "-c", `for agent in 1 2 3 4 5 6 7; do
 		until pid=$(pgrep -P 1 -f "kuorum [a]gent"); do sleep 0.05; done; kill -KILL $pid

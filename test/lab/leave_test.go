@@ -38,6 +38,9 @@ func TestNodeRemoveAndLeave(t *testing.T) {
 	copyTree(t, l.disk("x1", "var/lib/kuorum/etcd"), old)
 
 	l.on(t, "x1", "kuorum", "leave")
+	if ready := l.kubectl(t, "get", "pods", "--field-selector=spec.nodeName=x1", "-o", `jsonpath={.items[*].status.conditions[?(@.type=="Ready")].status}`); ready != "False" {
+		t.Errorf("the pod of a node that has left is ready: %q", ready)
+	}
 	l.awaitSpare(t, "x1")
 	l.awaitMembers(t, three)
 	l.unchanged(t, taken, before)

@@ -3,11 +3,13 @@
 package lab_test
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -15,6 +17,7 @@ import (
 	discovery "k8s.io/client-go/kubernetes/typed/discovery/v1"
 	"k8s.io/client-go/tools/clientcmd"
 
+	"kuorum/internal/pause"
 	"kuorum/internal/testnet"
 )
 
@@ -136,6 +139,62 @@ func TestStoppedServerIsOffTheListFirst(t *testing.T) {
 	}
 	l.run(t, "lab", "start", victim)
 	l.awaitLed(t, 15*time.Second, "cp1", "cp2", "cp3")
+}
+
+// helloServes are the nodes of the pods to which the Service hello leads, sorted.
+func (l *lab) helloServes(t *testing.T) []string {
+	t.Helper()
+	const nodes = `jsonpath={.items[*].endpoints[?(@.conditions.ready==true)].nodeName}`
+	return slices.Sorted(strings.FieldsSeq(l.kubectl(t, "get", "endpointslices", "-l", "kubernetes.io/service-name=hello", "-o", nodes)))
+}
+
+// withoutLoss has the pod of hello on a node ask its Service 20 times a second, each on a new connection, from before change until
+// after it. No request may fail.
+func (l *lab) withoutLoss(t *testing.T, node string, change func()) {
+	t.Helper()
+	pod := l.podNetwork(t, node)
+	ask := func() error { return pod.get(t.Context(), "hello.default.svc.cluster.local.", "80") }
+	eventually(t, left, ask)
+	ctx, end := context.WithCancel(t.Context())
+	var asking sync.WaitGroup
+	defer asking.Wait()
+	defer end()
+	asking.Go(func() {
+		asked := 0
+		for ; pause.For(ctx, 50*time.Millisecond); asked++ {
+			if err := ask(); err != nil {
+				t.Errorf("%s: request %d of the Service fails: %v", time.Now().Format(time.StampMilli), asked, err)
+				return
+			}
+		}
+		t.Logf("%d requests of the Service were answered", asked)
+	})
+	change()
+}
+
+// TestShutdownCostsServicesNothing: the pod of a server that is shut down leaves its Service first, and is in it again afterwards.
+func TestShutdownCostsServicesNothing(t *testing.T) {
+	l := threeServers(t)
+	deployHello(t, l)
+	awaitServes := func(limit time.Duration, want ...string) {
+		patiently(t, limit, func() error {
+			if nodes := l.helloServes(t); !slices.Equal(nodes, want) {
+				return fmt.Errorf("the Service leads to pods on %q", nodes)
+			}
+			return nil
+		})
+	}
+	awaitServes(left, "cp1", "cp2", "cp3")
+	t.Cleanup(func() { l.run(t, "lab", "start", "cp1") })
+	l.withoutLoss(t, "cp3", func() {
+		l.run(t, "lab", "stop", "cp1")
+		if why := l.kubectl(t, "get", "node", "cp1", "-o", `jsonpath={.status.conditions[?(@.type=="Ready")].message}`); why != "node is shutting down" {
+			t.Errorf("of a node that was shut down it is said: %s", why)
+		}
+		l.run(t, "lab", "start", "cp1")
+		l.awaitReady(t)
+		awaitServes(time.Minute, "cp1", "cp2", "cp3")
+	})
 }
 
 // TestPodNetworkHeals: whatever somebody removes of a node's network for pods is back within seconds.

@@ -1,0 +1,171 @@
+// Package shutdown tells Kubernetes that a node is about to stop, so that Services lead past its pods before these end (ADR 0061).
+//
+// Kubernetes would find out by itself after its grace period, and lead clients to the pods until then. kubelet's own
+// graceful node shutdown (KEP-2000) hears of a stop from systemd-logind only.
+package shutdown
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/url"
+	"slices"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"kuorum/internal/kubeapi"
+	"kuorum/internal/pause"
+)
+
+const (
+	// Patience is the longest that Announce takes.
+	Patience = 10 * time.Second
+	// RequestPatience is for a Node's clients. Right after the loss of etcd's quorum requests hang, and Reached does not know yet.
+	RequestPatience = Patience / tries
+)
+
+const (
+	// spread is for each node's kube-proxy to follow the EndpointSlices, and for requests under way. Nothing tells when all have.
+	spread = time.Second
+	// tries are for connections that end with an API server; who is refused stays so.
+	tries    = 3
+	tryAgain = 250 * time.Millisecond
+	atOnce   = 4 // pods that are marked
+	// slicesPath has those that follow the pods. What others write into theirs would be waited for in vain.
+	slicesPath = "/apis/discovery.k8s.io/v1/endpointslices?labelSelector=endpointslice.kubernetes.io%2Fmanaged-by%3Dendpointslice-controller.k8s.io"
+)
+
+// Kubelet is the API as a node's kubelet has it; a kubeapi.Client is one.
+type Kubelet interface {
+	List(ctx context.Context, path string, item func(json.RawMessage) error) error
+	Patch(ctx context.Context, path, kind, body string) error
+}
+
+// Proxy is the API as kube-proxy has it, which may read EndpointSlices; a kubeapi.Lazy is one.
+type Proxy interface {
+	Follow(ctx context.Context, path string, heed func(kubeapi.Event))
+}
+
+// Node is one whose kubelet has ended: a running one would take all of this back, as the next one does.
+type Node struct {
+	Name    string
+	Kubelet Kubelet
+	Proxy   Proxy
+	// Reached is nil while some API server is ready. Without one nothing is tried, or waited for.
+	Reached func(context.Context) error
+}
+
+// Announce says that the node's pods are not ready, and that the node is not. It blocks until no Service leads to
+// them any more, for Patience at most. After an error some may, until Kubernetes finds out by itself.
+func (n Node) Announce(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, Patience)
+	defer cancel()
+	pods, err := n.insist(ctx)
+	if err != nil {
+		return fmt.Errorf("cannot say that %s stops: %w", n.Name, err)
+	}
+	if pods == 0 {
+		return nil
+	}
+	if err := n.awaitSlices(ctx); err != nil {
+		return fmt.Errorf("pods of %s are not seen to have left their Services: %w", n.Name, err)
+	}
+	pause.For(ctx, spread)
+	return nil
+}
+
+// insist is mark, more than once if need be.
+func (n Node) insist(ctx context.Context) (pods int, err error) {
+	for try := 1; ; try++ {
+		if err := n.Reached(ctx); err != nil {
+			return 0, fmt.Errorf("no API server is ready: %w", err)
+		}
+		if pods, err = n.mark(ctx); err == nil || try == tries || !pause.For(ctx, tryAgain) {
+			return pods, err
+		}
+	}
+}
+
+// pod is what counts here of a Pod (v1).
+type pod struct {
+	Metadata struct{ Namespace, Name string }
+	Status   struct{ Conditions []condition }
+}
+
+type condition struct{ Type, Status string }
+
+// mark returns how many pods the node has. The node comes last, and only if no pod is left: the controller-manager marks the
+// pods of a node that it has seen go silent while Ready, and of no other.
+func (n Node) mark(ctx context.Context) (pods int, err error) {
+	var marking errgroup.Group
+	marking.SetLimit(atOnce)
+	err = n.Kubelet.List(ctx, "/api/v1/pods?fieldSelector="+url.QueryEscape("spec.nodeName="+n.Name), func(object json.RawMessage) error {
+		var p pod
+		if err := json.Unmarshal(object, &p); err != nil {
+			return err
+		}
+		pods++
+		if slices.Contains(p.Status.Conditions, condition{"Ready", "True"}) {
+			marking.Go(func() error {
+				return n.unready(ctx, "/api/v1/namespaces/"+p.Metadata.Namespace+"/pods/"+p.Metadata.Name, "NodeShutdown")
+			})
+		}
+		return nil
+	})
+	if err := errors.Join(err, marking.Wait()); err != nil {
+		return pods, err
+	}
+	return pods, n.unready(ctx, "/api/v1/nodes/"+n.Name, "KubeletNotReady")
+}
+
+// unready sets the condition Ready of the object at path, if that is still there. Reasons and message are kubelet's own for a shutdown.
+func (n Node) unready(ctx context.Context, path, reason string) error {
+	body := fmt.Sprintf(`{"status":{"conditions":[{"type":"Ready","status":"False","reason":%q,"message":"node is shutting down","lastTransitionTime":%q}]}}`,
+		reason, time.Now().UTC().Format(time.RFC3339))
+	if err := n.Kubelet.Patch(ctx, path+"/status", kubeapi.StrategicPatch, body); !errors.Is(err, kubeapi.ErrNotFound) {
+		return err
+	}
+	return nil
+}
+
+// awaitSlices blocks until no EndpointSlice has an endpoint that serves on the node, or they cannot be followed.
+func (n Node) awaitSlices(ctx context.Context) error {
+	following, end := context.WithCancel(ctx)
+	defer end()
+	var left kubeapi.Store[struct{}]
+	n.Proxy.Follow(following, slicesPath, func(e kubeapi.Event) {
+		left.Heed(e, n.served)
+		if left.Failed != nil || left.Synced && len(left.Known) == 0 {
+			end()
+		}
+	})
+	switch {
+	case left.Synced && len(left.Known) == 0:
+		return nil
+	case left.Failed != nil:
+		return left.Failed
+	}
+	return fmt.Errorf("EndpointSlices still have them, perhaps for want of a controller-manager that leads: %w", ctx.Err())
+}
+
+// served is not nil if the slice has an endpoint that serves on the node. Its condition "ready" would not do: that stays where
+// a Service publishes addresses that are not, and is off for a pod that is being deleted and still gets clients.
+func (n Node) served(object []byte) (*struct{}, error) {
+	var slice struct {
+		Endpoints []struct {
+			NodeName   string
+			Conditions struct{ Serving bool }
+		}
+	}
+	if err := json.Unmarshal(object, &slice); err != nil {
+		return nil, err
+	}
+	for _, e := range slice.Endpoints {
+		if e.NodeName == n.Name && e.Conditions.Serving {
+			return &struct{}{}, nil
+		}
+	}
+	return nil, nil
+}
