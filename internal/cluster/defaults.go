@@ -104,6 +104,7 @@ func (s *Spec) Default() {
 	k := &s.Spec.Kubernetes
 	k.PodSecurity = cmp.Or(k.PodSecurity, defaultPodSecurity)
 	k.MaxPods = cmp.Or(k.MaxPods, defaultMaxPods)
+	k.NodeLifecycle.fill()
 	k.ControllerManager.LeaderElection.fill(ControllerManagerName)
 	k.Scheduler.LeaderElection.fill(SchedulerName)
 

@@ -22,10 +22,49 @@ type Kubernetes struct {
 	MaxPods int `json:"maxPods,omitempty"`
 	// FeatureGates of all Kubernetes programs, by name.
 	FeatureGates map[string]bool `json:"featureGates,omitempty"`
+	// NodeLifecycle is how long Kubernetes waits for a node that has gone silent.
+	NodeLifecycle NodeLifecycle `json:"nodeLifecycle"`
 	// ControllerManager and Scheduler run on each server, and one of each is at work.
 	ControllerManager Elected `json:"controllerManager"`
 	Scheduler         Elected `json:"scheduler"`
 }
+
+// NodeLifecycle has the two waits between the death of a node and new pods in place of its own, in whole seconds (ADR 0062).
+type NodeLifecycle struct {
+	// GracePeriod is how long a node may be silent before it is not ready, and Services lead past its pods.
+	GracePeriod Duration `json:"gracePeriod,omitempty"`
+	// Toleration is how long pods stay on a node that is not ready, unless they say otherwise.
+	Toleration Duration `json:"toleration,omitempty"`
+}
+
+// DefaultNodeLifecycle is what upstream's own flags default to.
+func DefaultNodeLifecycle() NodeLifecycle {
+	return NodeLifecycle{GracePeriod: Duration(50 * time.Second), Toleration: Duration(5 * time.Minute)}
+}
+
+func (l *NodeLifecycle) fill() {
+	usual := DefaultNodeLifecycle()
+	l.GracePeriod, l.Toleration = cmp.Or(l.GracePeriod, usual.GracePeriod), cmp.Or(l.Toleration, usual.Toleration)
+}
+
+// paced is the grace period by which the other timers are set: none is slower than upstream's.
+func (l NodeLifecycle) paced() Duration {
+	return min(l.GracePeriod, DefaultNodeLifecycle().GracePeriod)
+}
+
+// Lease is the duration of a kubelet's lease, which it renews after a quarter: five times in the grace period, as upstream has it.
+func (l NodeLifecycle) Lease() Duration {
+	return Duration(time.Duration(l.paced() * 4 / 5).Truncate(time.Second))
+}
+
+// Heartbeat is the time between two renewals of a kubelet's lease.
+func (l NodeLifecycle) Heartbeat() Duration { return l.Lease() / 4 }
+
+// MonitorPeriod is how often the controller-manager looks at the nodes' leases: ten times in the grace period.
+func (l NodeLifecycle) MonitorPeriod() Duration { return l.paced() / 10 }
+
+// Replaced is about how long after a node's death its pods are replaced.
+func (l NodeLifecycle) Replaced() Duration { return l.GracePeriod + l.Toleration }
 
 // Elected is a program of which the servers elect one to do the work.
 type Elected struct {
@@ -98,6 +137,8 @@ func (v *validator) kubernetes() {
 			v.refuse(child("spec.kubernetes.featureGates", gate), "the name of a feature gate has letters and digits only, %d at most", maxFeatureGate)
 		}
 	}
+	v.seconds("spec.kubernetes.nodeLifecycle.gracePeriod", k.NodeLifecycle.GracePeriod, minGrace, maxGrace)
+	v.seconds("spec.kubernetes.nodeLifecycle.toleration", k.NodeLifecycle.Toleration, time.Second, maxToleration)
 	manager, scheduler := k.ControllerManager.LeaderElection, k.Scheduler.LeaderElection
 	v.election(managerElection, manager)
 	v.election(schedulerElection, scheduler)
@@ -113,6 +154,9 @@ const (
 
 	minLease, maxLease = time.Second, 10 * time.Minute
 	minRetry           = 100 * time.Millisecond // below it the API would do little else
+
+	minGrace, maxGrace = 5 * time.Second, time.Hour // a heartbeat each second
+	maxToleration      = 24 * time.Hour
 )
 
 // election checks what client-go and upstream's own validation demand: a program
@@ -140,5 +184,12 @@ func (v *validator) election(path string, l LeaderElection) {
 	}
 	if len(content.IsDNS1123Label(l.ResourceNamespace)) > 0 {
 		v.refuse(path+".resourceNamespace", "%s is no name of a namespace: use lower-case letters, digits and '-'", quote(l.ResourceNamespace))
+	}
+}
+
+// seconds checks a duration that Kubernetes takes as a number of them.
+func (v *validator) seconds(path string, d Duration, least, most time.Duration) {
+	if v.span(path, time.Duration(d), least, most) && time.Duration(d)%time.Second != 0 {
+		v.refuse(path, "%v is not a whole number of seconds", d)
 	}
 }

@@ -338,6 +338,9 @@ type Duration time.Duration
 // String writes d as Go does.
 func (d Duration) String() string { return time.Duration(d).String() }
 
+// Seconds is d in whole seconds, rounded down.
+func (d Duration) Seconds() int { return int(time.Duration(d) / time.Second) }
+
 // MarshalText writes d as Go does; it never fails.
 func (d Duration) MarshalText() ([]byte, error) { return []byte(d.String()), nil }
 

@@ -84,7 +84,7 @@ func apiserver(m Machine) Component {
 		Name:  "kube-apiserver",
 		Path:  m.bin("kube-apiserver"),
 		Nice:  beforePods,
-		Args:  append(args, featureGates(m)...),
+		Args:  slices.Concat(args, tolerations(s.Spec.Kubernetes.NodeLifecycle), featureGates(m)),
 		Heap:  largeHeap(),
 		After: after,
 		// Etcd waits 7 s for the watches of an API server before it ends.
@@ -139,7 +139,8 @@ func controllerManager(m Machine) Component {
 		"--service-account-private-key-file=" + pki("sa.key"),
 		"--profiling=false",
 	}
-	args = slices.Concat(args, election(cluster.ControllerManagerName, m.Spec.Spec.Kubernetes.ControllerManager), gates)
+	k := m.Spec.Spec.Kubernetes
+	args = slices.Concat(args, nodeMonitor(k.NodeLifecycle), election(cluster.ControllerManagerName, k.ControllerManager), gates)
 	return Component{
 		Name:        cluster.ControllerManagerName,
 		Path:        m.bin(cluster.ControllerManagerName),
@@ -175,23 +176,41 @@ func scheduler(m Machine) Component {
 	}
 }
 
-// election renders what differs from upstream's defaults only: the flags of a
-// cluster without settings of its own stay as they are.
+// unusual is the flag, if its value is not upstream's default: those of a cluster without settings of its own stay as they are.
+func unusual[T comparable](name string, value, usual T) []string {
+	if value == usual {
+		return nil
+	}
+	return []string{fmt.Sprintf("--%s=%v", name, value)}
+}
+
 func election(program string, chosen cluster.Elected) []string {
 	l, usual := chosen.LeaderElection, cluster.DefaultElection(program)
-	var flags []string
-	add := func(name, value, usual string) {
-		if value != usual {
-			flags = append(flags, "--leader-elect-"+name+"="+value)
-		}
-	}
-	add("lease-duration", l.LeaseDuration.String(), usual.LeaseDuration.String())
-	add("renew-deadline", l.RenewDeadline.String(), usual.RenewDeadline.String())
-	add("retry-period", l.RetryPeriod.String(), usual.RetryPeriod.String())
-	add("resource-name", l.ResourceName, usual.ResourceName)
-	add("resource-namespace", l.ResourceNamespace, usual.ResourceNamespace)
-	add("resource-lock", l.ResourceLock, usual.ResourceLock)
-	return flags
+	return slices.Concat(
+		unusual("leader-elect-lease-duration", l.LeaseDuration, usual.LeaseDuration),
+		unusual("leader-elect-renew-deadline", l.RenewDeadline, usual.RenewDeadline),
+		unusual("leader-elect-retry-period", l.RetryPeriod, usual.RetryPeriod),
+		unusual("leader-elect-resource-name", l.ResourceName, usual.ResourceName),
+		unusual("leader-elect-resource-namespace", l.ResourceNamespace, usual.ResourceNamespace),
+		unusual("leader-elect-resource-lock", l.ResourceLock, usual.ResourceLock),
+	)
+}
+
+func nodeMonitor(l cluster.NodeLifecycle) []string {
+	usual := cluster.DefaultNodeLifecycle()
+	return slices.Concat(
+		unusual("node-monitor-grace-period", l.GracePeriod, usual.GracePeriod),
+		unusual("node-monitor-period", l.MonitorPeriod(), usual.MonitorPeriod()),
+	)
+}
+
+// tolerations are what the API server gives new pods that have none for these taints.
+func tolerations(l cluster.NodeLifecycle) []string {
+	seconds, usual := l.Toleration.Seconds(), cluster.DefaultNodeLifecycle().Toleration.Seconds()
+	return slices.Concat(
+		unusual("default-not-ready-toleration-seconds", seconds, usual),
+		unusual("default-unreachable-toleration-seconds", seconds, usual),
+	)
 }
 
 // signingFile is the certificate of the authority that signs. It must stand

@@ -218,6 +218,9 @@ tlsMinVersion: VersionTLS12
 	if m.Share.lab() {
 		text += "imageGCHighThresholdPercent: 100\nstaticPodPath: " + StaticPods + "\n"
 	}
+	if lease := k.NodeLifecycle.Lease(); lease != cluster.DefaultNodeLifecycle().Lease() {
+		text += fmt.Sprintf("nodeLeaseDurationSeconds: %d\n", lease.Seconds())
+	}
 	if len(m.Node.Taints) > 0 {
 		text += "registerWithTaints:\n" + yamlTaints(m.Node.Taints)
 	}

@@ -199,7 +199,7 @@ func (c core) decideNodes() Decision {
 		still = "Not all of it fits, see above."
 	}
 	d.Why = needs + still
-	d.Loses = "more than that: pods wait for room. Pods of a lost node are replaced after about 6 minutes, Kubernetes' default"
+	d.Loses = "more than that: pods wait for room. Pods of a lost node are replaced after about 6 minutes, Kubernetes' default; spec.kubernetes.nodeLifecycle makes it sooner"
 	d.Cheaper = "fewer replicas"
 	if c.Growth > 0 {
 		d.Cheaper = "no room for growth: --growth 0"

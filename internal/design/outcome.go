@@ -139,15 +139,14 @@ func (c core) inLargestZone() int {
 	return slices.Max(nodes)
 }
 
-// replaced is when pods of so many lost nodes run elsewhere: after 50 s a node counts as lost,
-// its pods tolerate that for 300 s, and of many nodes in a zone one counts every 10 s
-// (Kubernetes' defaults, --node-eviction-rate among them). bears is how many such losses the
+// replaced is when pods of so many lost nodes run elsewhere: of many nodes in a zone one counts
+// as lost every 10 s (Kubernetes' default, --node-eviction-rate). bears is how many such losses the
 // others have room for.
 func (c core) replaced(nodes, bears int) string {
 	if nodes >= c.takers() {
 		return whenBack // there is no other
 	}
-	after := 350*time.Second + time.Duration(nodes-1)*10*time.Second
+	after := time.Duration(c.spec.Spec.Kubernetes.NodeLifecycle.Replaced()) + time.Duration(nodes-1)*10*time.Second
 	text := fmt.Sprintf("about %.0f minutes", math.Ceil(after.Minutes()))
 	if after > 2*time.Hour {
 		text = fmt.Sprintf("up to %.0f hours", math.Ceil(after.Hours()))

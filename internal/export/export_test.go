@@ -41,6 +41,7 @@ func plans(t *testing.T) map[string]Plan {
   etcd: {external: {endpoints: ["https://192.0.2.3:2379", "https://192.0.2.4:2379"]}}
   kubernetes:
     featureGates: {First: true, Second: false}
+    nodeLifecycle: {gracePeriod: 20s, toleration: 30s}
     scheduler: {leaderElection: {resourceNamespace: ops, retryPeriod: 1s}}`,
 	} {
 		all[name] = Plan{Spec: parse(t, body)}
@@ -402,6 +403,27 @@ func TestExternalIPsStayRefused(t *testing.T) {
 	args := documents(t, f)[1]["apiServer"].(map[string]any)["extraArgs"]
 	if text := fmt.Sprint(args); !strings.Contains(text, "DenyServiceExternalIPs") || !strings.Contains(text, "NodeRestriction") {
 		t.Errorf("API servers are told %s", text)
+	}
+}
+
+// TestNodeLifecycleIsExported to all three programs: a short grace period with kubelet's own lease would miss nodes that live.
+func TestNodeLifecycleIsExported(t *testing.T) {
+	files := filesOf(t, plans(t)["foreign"], Kubeadm, Ansible)
+	for name, wants := range map[string][]string{
+		"kubeadm/cp1/etc/kubernetes/kubeadm.yaml": {
+			"nodeLeaseDurationSeconds: 16", `node-monitor-grace-period, value: "20s"`, `node-monitor-period, value: "2s"`,
+			`not-ready-toleration-seconds, value: "30"`, `unreachable-toleration-seconds, value: "30"`,
+		},
+		"ansible/inventory.yaml": {
+			"nodeLeaseDurationSeconds: 16", "node_monitor_grace_period: 20s", "node_monitor_period: 2s",
+			`not_ready_timeout_seconds: "30"`, `unreachable_timeout_seconds: "30"`,
+		},
+	} {
+		for _, want := range wants {
+			if !strings.Contains(string(find(t, files, name).Data), want) {
+				t.Errorf("%s lacks %s", name, want)
+			}
+		}
 	}
 }
 

@@ -108,8 +108,8 @@ func (m member) Founders() string { return component.Founders(m.Spec).Members }
 func (m member) Flags(program string) []flag {
 	same := map[string][]string{
 		"etcd":                        {"heartbeat-interval", "election-timeout", "quota-backend-bytes", "feature-gates"},
-		"kube-apiserver":              {"audit-log-maxage", "audit-log-maxsize", "audit-log-maxbackup", "goaway-chance", "profiling", "tls-min-version", "feature-gates", "enable-admission-plugins"},
-		cluster.ControllerManagerName: {"node-cidr-mask-size", "kube-api-qps", "kube-api-burst", "profiling", "tls-min-version", "leader-elect-*", "feature-gates"},
+		"kube-apiserver":              {"audit-log-maxage", "audit-log-maxsize", "audit-log-maxbackup", "goaway-chance", "profiling", "tls-min-version", "feature-gates", "enable-admission-plugins", "default-*-toleration-seconds"},
+		cluster.ControllerManagerName: {"node-cidr-mask-size", "node-monitor-*", "kube-api-qps", "kube-api-burst", "profiling", "tls-min-version", "leader-elect-*", "feature-gates"},
 		cluster.SchedulerName:         {"profiling", "tls-min-version", "leader-elect-*", "feature-gates"},
 		"kubelet":                     {"node-ip", "node-labels"},
 	}[program]

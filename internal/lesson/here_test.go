@@ -129,7 +129,7 @@ func TestHere(t *testing.T) {
 		{"static-pod", servers(t, 2), "The control plane has none on cp1 and cp2."},
 		{"static-pod", servers(t, 2).running("cp1"), "Processes of cp2: etcd and kubelet."},
 		{"node-lost", servers(t, 1), "All pods are on cp1: when it is lost they have nowhere to go."},
-		{"node-lost", zones.running("c"), "a and c take pods. Those of a lost one start on another.|c does not answer now."},
+		{"node-lost", zones.running("c"), "a and c take pods. Those of a lost one leave their Services after 50s, and start on another after 5m50s.|c does not answer now."},
 		{"taints", servers(t, 1), "cluster.yaml gives none: pods may go to cp1."},
 		{"taints", zones, "b: k:NoSchedule"},
 		{"cold-start", servers(t, 5), "3 of cp1, cp2, cp3, cp4 and cp5 are enough, whichever come first."},

@@ -83,7 +83,8 @@ func (c Cluster) nodeLost() []string {
 	case 1:
 		lines = say("All pods are on %s: when it is lost they have nowhere to go.", takers[0])
 	default:
-		lines = say("%s take pods. Those of a lost one start on another.", cluster.List(takers))
+		l := c.Spec.Spec.Kubernetes.NodeLifecycle
+		lines = say("%s take pods. Those of a lost one leave their Services after %v, and start on another after %v.", cluster.List(takers), l.GracePeriod, l.Replaced())
 	}
 	if c.Status == nil {
 		return lines

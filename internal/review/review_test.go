@@ -72,6 +72,7 @@ func examples() map[string]struct{ bad, good string } {
 		"election-long":  {three + "  etcd: {electionTimeout: 20s}\n", three + "  etcd: {electionTimeout: 10s}\n"},
 		"lease-long":     {three + lease("60s", "40s"), three + lease("30s", "20s")},
 		"lease-short":    {three + lease("3s", "2900ms"), three + lease("5s", "4s")},
+		"grace-short":    {three + "  kubernetes: {nodeLifecycle: {gracePeriod: 18s}}\n", three + "  kubernetes: {nodeLifecycle: {gracePeriod: 20s}}\n"},
 
 		"quota-small":       {three + "  etcd: {quotaMiB: 1024}\n", three + "  etcd: {quotaMiB: 4096}\n"},
 		"pod-security":      {three + "  kubernetes: {podSecurity: privileged}\n", three},

@@ -2,6 +2,7 @@ package review
 
 import (
 	"fmt"
+	"math"
 	"time"
 
 	"kuorum/internal/cluster"
@@ -59,7 +60,26 @@ func timeRules() []Rule {
 			Helps: "use 15s",
 			look:  leases(func(t time.Duration) bool { return t < leastLease }),
 		},
+		{
+			Code: "grace-short", Severity: cluster.SeverityWarning, Source: doc("Kubernetes, Nodes", "https://kubernetes.io/docs/concepts/architecture/nodes/"),
+			Means: "a short outage of the API can take the pods of all nodes out of their Services",
+			Why:   "no kubelet is heard meanwhile, and a controller-manager that keeps its lead through it takes the nodes for dead; a new leader would count anew",
+			Helps: "use 20s or more, or have the controller-manager give up sooner (`renewDeadline`)",
+			look:  shortGrace,
+		},
 	}
+}
+
+// shortGrace: a leader bears an outage from one renewal of its lease to the deadline of the next. A node is silent for
+// up to a heartbeat, a fifth of the grace period, before that and after it (ADR 0062).
+func shortGrace(s subject) []fault {
+	k := s.Spec.Spec.Kubernetes
+	borne := k.ControllerManager.LeaderElection.RetryPeriod + k.ControllerManager.LeaderElection.RenewDeadline
+	if k.NodeLifecycle.GracePeriod >= borne+2*k.NodeLifecycle.Heartbeat() {
+		return nil
+	}
+	return once(fmt.Sprintf("spec.kubernetes.nodeLifecycle.gracePeriod is %v, and the controller-manager keeps its lead for up to %v without the API", k.NodeLifecycle.GracePeriod, borne),
+		fmt.Sprintf("use %.0fs or more, or a shorter renewDeadline of the controller-manager", math.Ceil(time.Duration(borne*5/3).Seconds())))
 }
 
 // leases finds the programs that elect their leader with such a lease.

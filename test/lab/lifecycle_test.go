@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -178,7 +179,7 @@ spec:
   - {name: beta, role: worker, labels: {disktype: ssd}}
   network: {nodes: 198.19.7.0/24, pods: 10.9.0.0/20, podPrefix: 25, services: 10.99.0.0/16, backend: host-gw, mtu: 1400}
   dns: {domain: example.internal}
-  kubernetes: {maxPods: 40, podSecurity: restricted}
+  kubernetes: {maxPods: 40, podSecurity: restricted, nodeLifecycle: {gracePeriod: 10s, toleration: 2s}}
 `
 
 // TestUpFromFile brings up what a file says, down to the last field.
@@ -198,6 +199,7 @@ func TestUpFromFile(t *testing.T) {
 	if r := try(t, "-c", "custom", "kubectl", "run", "x", "--image=hello:1"); r.code == 0 || !strings.Contains(r.talk, "restricted:latest") {
 		t.Errorf("podSecurity is not restricted: %s", r.talk)
 	}
+	deployHello(t, l)
 	l.hostGateways(t)
 	for _, c := range l.answering(t, "beta").Agent.Components {
 		if c.Name == "etcd" || strings.HasPrefix(c.Name, "kube-api") {
@@ -216,13 +218,31 @@ func TestUpFromFile(t *testing.T) {
 	if r.code == 0 || !strings.Contains(r.talk, `lab "custom" exists and is not what you ask for`) {
 		t.Errorf("another shape for a lab that exists: code %d: %s", r.code, r.talk)
 	}
+	l.losesWorkerSoon(t)
+}
+
+// losesWorkerSoon: no node of the custom cluster was missed while it lived, and the pods of one that dies are replaced in seconds.
+func (l *lab) losesWorkerSoon(t *testing.T) {
+	t.Helper()
+	if missed := l.kubectl(t, "get", "events", "--field-selector=reason=NodeNotReady", "-o", "name"); missed != "" {
+		t.Errorf("a node that lives was missed:\n%s", missed)
+	}
+	l.run(t, "lab", "stop", "--power", "beta")
+	begun := time.Now()
+	patiently(t, 40*time.Second, func() error { // less than upstream's grace period alone
+		if nodes := l.helloServes(t); !slices.Equal(nodes, []string{"alpha", "alpha", "alpha"}) {
+			return fmt.Errorf("the Service leads to pods on %q", nodes)
+		}
+		return nil
+	})
+	t.Logf("the pods of a dead node are replaced after %v", time.Since(begun).Round(time.Second/10))
+	l.kubectl(t, "delete", "pods", "--field-selector=spec.nodeName=beta", "--force", "--grace-period=0") // no kubelet says that they have ended
 }
 
 // hostGateways: pods of the custom cluster reach each other by plain routes, which come back. They get no larger packets
 // than cluster.yaml says from a link that takes more.
 func (l *lab) hostGateways(t *testing.T) {
 	t.Helper()
-	deployHello(t, l)
 	near := l.podNetwork(t, "alpha")
 	far := l.kubectl(t, "get", "pods", "-l", "app=hello", "--field-selector=spec.nodeName=beta", "-o", "jsonpath={.items[0].status.podIP}")
 	reach := func() error { return near.get(t.Context(), far, "8080") }

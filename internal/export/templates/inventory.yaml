@@ -59,6 +59,13 @@ all:
     - {{$name}}={{$on}}
     {{- end}}
     {{- end}}
+    {{- with .Spec.Spec.Kubernetes.NodeLifecycle}}
+    kubelet_config_extra_args: {nodeLeaseDurationSeconds: {{.Lease.Seconds}}}
+    kube_controller_node_monitor_grace_period: {{.GracePeriod}}
+    kube_controller_node_monitor_period: {{.MonitorPeriod}}
+    kube_apiserver_pod_eviction_not_ready_timeout_seconds: "{{.Toleration.Seconds}}"
+    kube_apiserver_pod_eviction_unreachable_timeout_seconds: "{{.Toleration.Seconds}}"
+    {{- end}}
     {{- with .Spec.Spec.Kubernetes.ControllerManager.LeaderElection}}
     kube_controller_manager_leader_elect_lease_duration: {{.LeaseDuration}}
     kube_controller_manager_leader_elect_renew_deadline: {{.RenewDeadline}}

@@ -70,6 +70,7 @@ apiVersion: kubelet.config.k8s.io/v1beta1
 kind: KubeletConfiguration
 cgroupDriver: systemd
 maxPods: {{.Spec.Spec.Kubernetes.MaxPods}}
+nodeLeaseDurationSeconds: {{.Spec.Spec.Kubernetes.NodeLifecycle.Lease.Seconds}}
 {{- template "gates" .Spec.Spec.Kubernetes.FeatureGates}}
 ---
 apiVersion: kubeproxy.config.k8s.io/v1alpha1

@@ -51,6 +51,9 @@ spec:
     featureGates:
       AllBeta: true
       SomeAlpha: false
+    nodeLifecycle:
+      gracePeriod: 20s
+      toleration: 30s
     controllerManager:
       leaderElection:
         leaseDuration: 8s

@@ -1,0 +1,8 @@
+# want: did you mean "toleration"?
+apiVersion: kuorum.dev/v1alpha1
+kind: Cluster
+metadata: {name: a}
+spec:
+  kubernetes:
+    nodeLifecycle:
+      tolerations: 30s
