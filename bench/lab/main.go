@@ -2,8 +2,8 @@
 // left in bin: how long `kuorum up` takes, step by step, also after a power cut, what an idle lab uses,
 // how long a server takes to join or be replaced, how long `kuorum status`
 // takes, how much its etcd writes beside a bare one, how soon pods start, how much they
-// send each other, what it takes for a failure on a busy machine, and how soon a node works again after a long one. It
-// prints the rows of docs/benchmarks.md.
+// send each other, what it takes for a failure on a busy machine, how soon a node works again after a long one, and what
+// the clients of a Service see when a node goes. It prints the rows of docs/benchmarks.md.
 //
 //	go run ./bench/lab up   [-n 5] [-servers 3]
 //	go run ./bench/lab cold [-n 5] [-servers 3]
@@ -15,6 +15,7 @@
 //	go run ./bench/lab overlay [-n 5] [-for 5s]
 //	go run ./bench/lab calm [-for 30m]
 //	go run ./bench/lab outage [-n 5] [-for 60s] [-faults worker-cut,worker-freeze,server-cut,server-freeze,no-quorum]
+//	go run ./bench/lab service [-n 5] [-faults reboot,power,remove] [-lifecycle 'gracePeriod: 20s, toleration: 30s']
 package main
 
 import (
@@ -64,7 +65,7 @@ func main() {
 
 func run(args []string) error {
 	if len(args) == 0 {
-		return fmt.Errorf("usage: up, cold, idle, change, status, write, pods, overlay, calm or outage")
+		return fmt.Errorf("usage: up, cold, idle, change, status, write, pods, overlay, calm, outage or service")
 	}
 	switch args[0] { // measurements call this program so, also on machines of the lab
 	case "load":
@@ -86,7 +87,8 @@ func measure(args []string) error {
 	servers := flags.Int("servers", 3, "servers of the lab")
 	settle := flags.Duration("settle", 5*time.Minute, "wait before measuring an idle lab")
 	length := flags.Duration("for", time.Minute, "how long to measure an idle lab, to write, to be busy, or to have a fault")
-	faults := flags.String("faults", "", "which outages: all, unless you say so")
+	faults := flags.String("faults", "", "which faults: all, unless you say so")
+	lifecycle := flags.String("lifecycle", "", "the fields of spec.kubernetes.nodeLifecycle")
 	rate := flags.Int("rate", 5, "pods that are created in a second")
 	hostNetwork := flags.Bool("host-network", false, "pods without a network of their own: what a start costs with no CNI plugin at all")
 	if err := flags.Parse(args[1:]); err != nil {
@@ -121,6 +123,8 @@ func measure(args []string) error {
 		return b.calm(*length)
 	case "outage":
 		return b.outage(*faults, *n, *length)
+	case "service":
+		return b.service(*faults, *n, *lifecycle)
 	}
 	return fmt.Errorf("unknown measurement %q", args[0])
 }

@@ -36,15 +36,14 @@ func outages() []outage {
 	}
 }
 
-// chooseOutages takes names with commas between them; none means all.
-func chooseOutages(names string) ([]outage, error) {
-	all := outages()
+// choose takes names of faults with commas between them; none means all.
+func choose[T any](names string, all []T, nameOf func(T) string) ([]T, error) {
 	if names == "" {
 		return all, nil
 	}
-	var chosen []outage
+	var chosen []T
 	for name := range strings.SplitSeq(names, ",") {
-		i := slices.IndexFunc(all, func(o outage) bool { return o.name == name })
+		i := slices.IndexFunc(all, func(fault T) bool { return nameOf(fault) == name })
 		if i < 0 {
 			return nil, fmt.Errorf("there is no fault %q: go doc ./bench/lab lists them", name)
 		}
@@ -55,7 +54,7 @@ func chooseOutages(names string) ([]outage, error) {
 
 // outage has each of those n times, and tells how soon after its end a node does all its work again.
 func (b bench) outage(names string, n int, length time.Duration) error {
-	chosen, err := chooseOutages(names)
+	chosen, err := choose(names, outages(), func(o outage) string { return o.name })
 	if err != nil {
 		return err
 	}
@@ -180,8 +179,9 @@ func (r recovery) made(collection, name, spec, condition string) func(context.Co
 	}
 }
 
+type condition struct{ Type, Status string }
+
 func (r recovery) has(ctx context.Context, path, wanted string) error {
-	type condition struct{ Type, Status string }
 	var object struct {
 		Status struct{ Conditions []condition }
 	}

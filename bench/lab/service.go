@@ -1,0 +1,203 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"kuorum/internal/host"
+	"kuorum/internal/kubeapi"
+	"kuorum/internal/pause"
+)
+
+// helloPods are one on each node of the lab.
+const helloPods = 4
+
+// loss is a way for the worker to go, with a pod of a Service; both are commands of kuorum.
+type loss struct {
+	name       string
+	goes, back string
+}
+
+func losses() []loss {
+	return []loss{
+		{"reboot", "lab reboot w1", "lab start w1"},
+		{"power", "lab stop --power w1", "lab start w1"},
+		{"remove", "lab remove w1", "lab add --role worker w1"},
+	}
+}
+
+// service tells what the clients of a Service see of each of those, n times. lifecycle is spec.kubernetes.nodeLifecycle.
+func (b bench) service(names string, n int, lifecycle string) error {
+	chosen, err := choose(names, losses(), func(l loss) string { return l.name })
+	if err != nil {
+		return err
+	}
+	dir, err := os.MkdirTemp("", "kuorum-bench-")
+	if err != nil {
+		return err
+	}
+	defer os.RemoveAll(dir) //nolint:errcheck // a temporary one
+	image, file := filepath.Join(dir, "hello.tar"), filepath.Join(dir, "cluster.yaml")
+	if out, err := exec.Command("sh", "examples/hello/build.sh", image).CombinedOutput(); err != nil {
+		return fmt.Errorf("cannot build the application: %w: %s", err, out)
+	}
+	text := fmt.Sprintf("apiVersion: kuorum.dev/v1alpha1\nkind: Cluster\nmetadata: {name: %s}\nspec:\n  workers: 1\n", b.name)
+	if lifecycle != "" {
+		text += "  kubernetes: {nodeLifecycle: {" + lifecycle + "}}\n"
+	}
+	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
+		return err
+	}
+	if _, err := b.kuorum("up", "-f", file, "--no-kubeconfig"); err != nil {
+		return err
+	}
+	for _, l := range chosen {
+		figures := map[string][]float64{}
+		for range n {
+			if err := b.lose(l, image, figures); err != nil {
+				return fmt.Errorf("%s: %w", l.name, err)
+			}
+		}
+		table(fmt.Sprintf("kuorum %s, %d runs", l.goes, n), figures)
+		fmt.Println()
+	}
+	return nil
+}
+
+// order gives kuorum one command after the other.
+func (b bench) order(commands ...string) error {
+	for _, command := range commands {
+		if _, err := b.kuorum(append([]string{"-c", b.name}, strings.Fields(command)...)...); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// lose has one loss, and adds its figures.
+func (b bench) lose(l loss, image string, figures map[string][]float64) error {
+	const hello = " -f examples/hello/hello.yaml"
+	err := b.order("image import "+image, "kubectl wait node/w1 --for=condition=Ready", "kubectl apply"+hello,
+		fmt.Sprint("kubectl scale deployment hello --replicas=", helloPods), "kubectl rollout status deployment hello")
+	if err != nil {
+		return err
+	}
+	if err := b.watchLoss(l, figures); err != nil {
+		return err
+	}
+	return b.order(l.back, "kubectl delete --cascade=foreground"+hello)
+}
+
+// watchLoss asks the Service from a server until that has all of its pods again.
+func (b bench) watchLoss(l loss, figures map[string][]float64) error {
+	root, err := b.machine("cp1")
+	if err != nil {
+		return err
+	}
+	network, err := os.Open(filepath.Join(filepath.Dir(root), "ns/net"))
+	if err != nil {
+		return err
+	}
+	defer network.Close()
+	api, err := kubeapi.New(filepath.Join(state, "labs", b.name, "admin.conf"), 2*time.Second)
+	if err != nil {
+		return err
+	}
+	ctx, end := context.WithTimeout(context.Background(), 10*time.Minute)
+	defer end()
+	var before string
+	if err := until(ctx, func(ctx context.Context) (err error) { before, err = serving(ctx, api); return err }); err != nil {
+		return err
+	}
+	if !strings.Contains(before, "w1") {
+		return fmt.Errorf("the worker has no pod: %s", before)
+	}
+	begun, seen := time.Now(), make(chan tally, 1)
+	go func() { seen <- ask(ctx, network) }()
+	if err := b.order(l.goes); err != nil {
+		return err
+	}
+	figures["the command, s"] = append(figures["the command, s"], time.Since(begun).Seconds())
+	err = until(ctx, func(ctx context.Context) error {
+		now, err := serving(ctx, api)
+		if now == before {
+			return errors.New("the Service has the pods of before")
+		}
+		return err
+	})
+	figures["until the Service has all pods again, s"] = append(figures["until the Service has all pods again, s"], time.Since(begun).Seconds())
+	pause.For(ctx, 3*time.Second) // the new one must answer, too
+	end()
+	t := <-seen
+	for name, figure := range map[string]float64{"requests": float64(t.all), "requests that failed": float64(t.failed), "until the last of them, s": t.last.Seconds()} {
+		figures[name] = append(figures[name], figure)
+	}
+	return err
+}
+
+// serving names the pods of the Service, with their nodes and addresses; it fails unless all are ready.
+func serving(ctx context.Context, api *kubeapi.Client) (string, error) {
+	var pods struct {
+		Items []struct {
+			Spec   struct{ NodeName string }
+			Status struct {
+				PodIP      string
+				Conditions []condition
+			}
+		}
+	}
+	if err := api.Get(ctx, inDefault+"pods?labelSelector=app%3Dhello", &pods); err != nil {
+		return "", err
+	}
+	var ready []string
+	for _, p := range pods.Items {
+		if slices.Contains(p.Status.Conditions, condition{"Ready", "True"}) {
+			ready = append(ready, p.Spec.NodeName+"/"+p.Status.PodIP)
+		}
+	}
+	if len(ready) < helloPods {
+		return "", fmt.Errorf("ready are %v", ready)
+	}
+	return strings.Join(ready, " "), nil
+}
+
+// tally counts requests; last is when the last one that failed began, after the first of all.
+type tally struct {
+	all, failed int
+	last        time.Duration
+}
+
+// ask begins 20 requests a second until ctx ends, at the NodePort of the machine with that network. Each has a new connection and a second.
+func ask(ctx context.Context, network *os.File) (t tally) {
+	dial := func(ctx context.Context, kind, address string) (net.Conn, error) {
+		return host.DialIn(ctx, network, kind, address)
+	}
+	client := http.Client{Timeout: time.Second, Transport: &http.Transport{DialContext: dial, DisableKeepAlives: true}}
+	var mu sync.Mutex
+	var all sync.WaitGroup
+	for begun := time.Now(); pause.For(ctx, 50*time.Millisecond); t.all++ {
+		at := time.Since(begun)
+		all.Go(func() {
+			resp, err := client.Get("http://198.18.0.11:30080")
+			if err == nil {
+				_ = resp.Body.Close()
+				return
+			}
+			mu.Lock()
+			defer mu.Unlock()
+			t.failed, t.last = t.failed+1, max(t.last, at)
+		})
+	}
+	all.Wait()
+	return t
+}
