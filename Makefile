@@ -50,7 +50,7 @@ emulated:
 	nice $(go) test -count=1 -timeout=45m -tags lab ./test/vm
 
 native:
-	$(go) test -count=1 -timeout=3m -p=1 -tags lab -run='^TestReal' ./internal/testnet ./internal/relocation ./internal/etcd ./internal/fault ./internal/vrrp ./internal/tickle ./internal/handover ./internal/loadbalancer ./internal/nftable ./internal/peerport ./internal/netpolicy ./internal/addresspool
+	$(go) test -count=1 -timeout=3m -p=1 -tags lab -run='^TestReal' ./internal/testnet ./internal/relocation ./internal/etcd ./internal/fault ./internal/vrrp ./internal/tickle ./internal/handover ./internal/loadbalancer ./internal/nftable ./internal/peerport ./internal/netpolicy ./internal/addresspool ./internal/podnet
 	$(go) test -count=1 -timeout=10m -tags lab -run='^TestReal' ./internal/export
 	$(summed) -count=1 -timeout=80m -tags lab ./test/lab
 

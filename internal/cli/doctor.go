@@ -22,6 +22,7 @@ import (
 	"kuorum/internal/host"
 	"kuorum/internal/lab"
 	"kuorum/internal/membership"
+	"kuorum/internal/podnet"
 )
 
 // What doctor takes this machine for.
@@ -231,7 +232,10 @@ func (p patient) examineKernel(ctx context.Context) []doctor.Check {
 	if network.Backend == cluster.BackendVXLAN {
 		checks = append(checks, doctor.VXLAN(host.TryVXLAN()))
 	}
-	if len(network.LoadBalancers.Addresses) > 0 && (p.as != asNode || p.self.Role.RunsPods()) {
+	if p.mayRunPods() {
+		checks = append(checks, doctor.ConnectTimeout(podnet.TryConnectTimeout(ctx, network)))
+	}
+	if p.mayRunPods() && len(network.LoadBalancers.Addresses) > 0 {
 		checks = append(checks, doctor.LocalTraffic(addresspool.TryRoutes(ctx)))
 	}
 	if p.mayRunEtcd() {
@@ -239,6 +243,8 @@ func (p patient) examineKernel(ctx context.Context) []doctor.Check {
 	}
 	return checks
 }
+
+func (p patient) mayRunPods() bool { return p.as != asNode || p.self.Role.RunsPods() }
 
 func (p patient) mayRunEtcd() bool { return p.as != asNode || p.spec.HasMember(p.self) }
 

@@ -22,6 +22,7 @@ const (
 	defaultServices  = "10.96.0.0/16"
 	defaultBackend   = BackendVXLAN
 	defaultMTU       = 1500
+	defaultConnect   = time.Second // when a client repeats its SYN (RFC 6298, 2.1)
 	defaultDomain    = "cluster.local"
 	// Kubernetes' documentation suggests link-local for a DNS on each node.
 	defaultDNSAddress      = "169.254.20.10"
@@ -84,6 +85,7 @@ func (s *Spec) Default() {
 	n.Services = cmp.Or(n.Services, defaultServices)
 	n.Backend = cmp.Or(n.Backend, defaultBackend)
 	n.MTU = cmp.Or(n.MTU, defaultMTU)
+	n.ConnectTimeout = cmp.Or(n.ConnectTimeout, Duration(defaultConnect))
 	if n.DualStack() {
 		n.IPv6.Nodes = cmp.Or(n.IPv6.Nodes, defaultIPv6Nodes)
 	}

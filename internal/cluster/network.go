@@ -5,6 +5,7 @@ import (
 	"net/netip"
 	"net/url"
 	"strings"
+	"time"
 )
 
 const (
@@ -41,6 +42,9 @@ type Network struct {
 	Backend string `json:"backend,omitempty"`
 	// MTU of the machines' links, in bytes; pods get what the backend leaves.
 	MTU int `json:"mtu,omitempty"`
+	// ConnectTimeout is how long an endpoint of a Service has to answer a new connection of TCP, in whole
+	// seconds. The SYN that the client repeats after that may be led to another one (ADR 0063).
+	ConnectTimeout Duration `json:"connectTimeout,omitempty"`
 
 	// IPv6 has the ranges of a second address for each node, pod and Service. Without them the
 	// cluster is IPv4 only.
@@ -138,6 +142,7 @@ func (v *validator) network() {
 	}
 	v.oneOf("spec.network.backend", n.Backend, BackendVXLAN, BackendHostGW, BackendWireGuard, backendNone)
 	v.between("spec.network.mtu", n.MTU, 1280, 9000)
+	v.seconds("spec.network.connectTimeout", n.ConnectTimeout, time.Second, 2*time.Minute) // the kernel's own
 	v.loadBalancers()
 	if n.DualStack() {
 		v.ipv6(n)

@@ -35,6 +35,20 @@ func LocalTraffic(err error) Check {
 	return c
 }
 
+// ConnectTimeout judges whether the kernel takes the rules for spec.network.connectTimeout (ADR 0063); err is what trying said.
+// Without them Services are as in any Kubernetes: it is a remark only.
+func ConnectTimeout(err error) Check {
+	c := Check{Name: "ct-timeout", State: StateOK, Measured: "in the kernel", Why: "Services give up a pod that does not answer a new connection (spec.network.connectTimeout)"}
+	if errors.Is(err, fs.ErrPermission) {
+		return c.unmeasured(err, "")
+	}
+	if err != nil {
+		c.Measured, c.Why = "the kernel refuses the rules", err.Error()
+		return c.found(StateOK, "connections that a Service leads to a dead node fail", "use a kernel with CONFIG_NF_CONNTRACK_TIMEOUT")
+	}
+	return c
+}
+
 // SocketDestroy judges whether the kernel lets an agent end its etcd's connections (ADR 0059); err is what trying said.
 // A cluster works without: it is a remark only.
 func SocketDestroy(err error) Check {

@@ -211,7 +211,7 @@ func (a *Agent) keepTables(ctx context.Context) {
 func (a *Agent) newTables() *podnet.Tables {
 	spec := a.machine.Spec
 	return &podnet.Tables{
-		DNSService: spec.DNSServiceIP().String(), DNS: spec.Spec.DNS.Address,
+		DNSService: spec.DNSServiceIP().String(), DNS: spec.Spec.DNS.Address, Network: spec.Spec.Network,
 		APIService: spec.ServiceIP().String(), Balancer: a.podsBalancer().Address, Log: a.options.Log,
 		Restore: func() error { return servePods(a.machine) },
 		Writers: a.supervisor,

@@ -24,8 +24,8 @@ import (
 
 func addr(s string) netip.Addr { return netip.MustParseAddr(s) }
 
-// cluster is an API with objects in Kubernetes' own types.
-type cluster struct {
+// fakeCluster is an API with objects in Kubernetes' own types.
+type fakeCluster struct {
 	mu      sync.Mutex
 	objects map[string]map[kubeapi.Key]metav1.Object
 	heeds   map[string]func(kubeapi.Event) // of who follows
@@ -34,7 +34,7 @@ type cluster struct {
 }
 
 // Create takes Events.
-func (c *cluster) Create(_ context.Context, path, body string, _ any) error {
+func (c *fakeCluster) Create(_ context.Context, path, body string, _ any) error {
 	var e corev1.Event
 	if err := json.Unmarshal([]byte(body), &e); err != nil {
 		return err
@@ -48,8 +48,8 @@ func (c *cluster) Create(_ context.Context, path, body string, _ any) error {
 	return nil
 }
 
-func newCluster(objects ...metav1.Object) *cluster {
-	c := &cluster{objects: map[string]map[kubeapi.Key]metav1.Object{}, heeds: map[string]func(kubeapi.Event){}, silent: map[string]bool{}}
+func newCluster(objects ...metav1.Object) *fakeCluster {
+	c := &fakeCluster{objects: map[string]map[kubeapi.Key]metav1.Object{}, heeds: map[string]func(kubeapi.Event){}, silent: map[string]bool{}}
 	c.put(objects...)
 	return c
 }
@@ -75,7 +75,7 @@ func event(kind kubeapi.EventKind, o metav1.Object) kubeapi.Event {
 	return kubeapi.Event{Kind: kind, Namespace: o.GetNamespace(), Name: o.GetName(), Object: data}
 }
 
-func (c *cluster) put(objects ...metav1.Object) {
+func (c *fakeCluster) put(objects ...metav1.Object) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, o := range objects {
@@ -90,7 +90,7 @@ func (c *cluster) put(objects ...metav1.Object) {
 	}
 }
 
-func (c *cluster) remove(o metav1.Object) {
+func (c *fakeCluster) remove(o metav1.Object) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	delete(c.objects[pathOf(o)], kubeapi.Key{Namespace: o.GetNamespace(), Name: o.GetName()})
@@ -100,7 +100,7 @@ func (c *cluster) remove(o metav1.Object) {
 }
 
 // list tells all that there is at a path, as at first or after a break.
-func (c *cluster) list(path string) {
+func (c *fakeCluster) list(path string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	heed := c.heeds[path]
@@ -111,7 +111,7 @@ func (c *cluster) list(path string) {
 	heed(kubeapi.Event{Kind: kubeapi.Synced})
 }
 
-func (c *cluster) Follow(ctx context.Context, path string, heed func(kubeapi.Event)) {
+func (c *fakeCluster) Follow(ctx context.Context, path string, heed func(kubeapi.Event)) {
 	c.mu.Lock()
 	c.heeds[path] = heed
 	silent := c.silent[path]
@@ -126,7 +126,7 @@ func (c *cluster) Follow(ctx context.Context, path string, heed func(kubeapi.Eve
 }
 
 // followed are the paths that somebody follows.
-func (c *cluster) followed() int {
+func (c *fakeCluster) followed() int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return len(c.heeds)
@@ -255,7 +255,7 @@ func (m *machine) counts() (loads, looks int) {
 }
 
 // newTestKeeper is one of the node "here".
-func newTestKeeper(t *testing.T, c *cluster, m *machine) (k *Keeper, log *strings.Builder) {
+func newTestKeeper(t *testing.T, c *fakeCluster, m *machine) (k *Keeper, log *strings.Builder) {
 	t.Helper()
 	log = new(strings.Builder)
 	k = New(Config{

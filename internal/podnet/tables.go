@@ -12,6 +12,7 @@ import (
 	"syscall"
 	"time"
 
+	"kuorum/internal/cluster"
 	"kuorum/internal/host"
 	"kuorum/internal/nftable"
 )
@@ -77,11 +78,13 @@ func removal(list []nftable.Table) string {
 }
 
 // Tables watches that the rules of other components are there, and keeps those that lead the
-// Services kube-dns and kubernetes to the machine's own DNS and balancer, and those that keep pods off its loopback.
+// Services kube-dns and kubernetes to the machine's own DNS and balancer, those that keep pods off its loopback, and those
+// by which Services give up an endpoint that does not answer.
 type Tables struct {
 	DNSService, DNS string // addresses
 	APIService      string
 	Balancer        netip.AddrPort // the zero value leaves APIService to kube-proxy
+	Network         cluster.Network
 	// Restore sets what the kernel must do for them, where somebody has changed that.
 	Restore func() error
 	Writers Components
@@ -100,11 +103,13 @@ func (t Tables) Run(ctx context.Context) {
 	tick := time.NewTicker(lookEvery)
 	defer tick.Stop()
 	missed := map[chain]int{}
-	for loaded := false; ; { // what is there may be of a time when the machine had another address
+	own := t.own()
+	// Apart, since pods can do without them, and some kernels must.
+	connect := ruleSet{what: "spec.network.connectTimeout, which takes a kernel with CONFIG_NF_CONNTRACK_TIMEOUT", chains: connectChains(t.Network)}
+	for {
 		t.look(ctx, chain.rules, missed)
-		if !loaded || slices.ContainsFunc(t.own(), baseChain.lacks) {
-			loaded = t.load(ctx)
-		}
+		own.keep(ctx, t.Log)
+		connect.keep(ctx, t.Log)
 		if err := t.Restore(); err != nil {
 			t.Log.Warn("pods may have no DNS or no way out, will try again", "reason", err)
 		}
@@ -120,39 +125,42 @@ func (t Tables) Run(ctx context.Context) {
 type baseChain struct {
 	chain
 	hook  string
+	needs string   // a command that makes what the rules refer to, if anything
 	wants []string // rules
 }
 
-func (t Tables) own() []baseChain {
+func (t Tables) own() *ruleSet {
 	toDNS := []string{fmt.Sprintf("ip daddr %s meta l4proto { tcp, udp } th dport 53 dnat to %s", t.DNSService, t.DNS)}
 	toAPI := []string{"accept"} // as many rules, so that Run lets a Bypass be
 	if t.Balancer.IsValid() {
 		toAPI = []string{fmt.Sprintf("ip daddr %s tcp dport 443 dnat to %s", t.APIService, t.Balancer)}
 	}
-	return []baseChain{
+	return &ruleSet{what: "the DNS, the API and the loopback", chains: []baseChain{
 		// These come before kube-proxy's, which refuse what is sent to a Service without endpoints.
-		{chainOf(nftable.IP, "kuorum-dns", "prerouting"), "type nat hook prerouting priority -150", toDNS},
-		{chainOf(nftable.IP, "kuorum-dns", "output"), "type nat hook output priority -150", toDNS},
+		{chain: chainOf(nftable.IP, "kuorum-dns", "prerouting"), hook: "type nat hook prerouting priority -150", wants: toDNS},
+		{chain: chainOf(nftable.IP, "kuorum-dns", "output"), hook: "type nat hook output priority -150", wants: toDNS},
 		// kube-proxy would leave a connection with its API server, whatever becomes of that (ADR 0054).
-		{chainOf(nftable.IP, "kuorum-api", "prerouting"), "type nat hook prerouting priority -150", toAPI},
-		{chainOf(nftable.IP, "kuorum-api", "output"), "type nat hook output priority -150", toAPI},
+		{chain: chainOf(nftable.IP, "kuorum-api", "prerouting"), hook: "type nat hook prerouting priority -150", wants: toAPI},
+		{chain: chainOf(nftable.IP, "kuorum-api", "output"), hook: "type nat hook output priority -150", wants: toAPI},
 		// The link of a pod with a hostPort has route_localnet, by which it would reach all that listens on the loopback
 		// (CVE-2020-8558). kubelet's own rule against that needs iptables.
 		{
-			chainOf(nftable.IP, "kuorum-loopback", "input"), "type filter hook input priority filter",
-			[]string{"ip daddr != 127.0.0.0/8 accept", "iif lo accept", "ct state established,related accept", "ct status dnat accept", "drop"},
+			chain: chainOf(nftable.IP, "kuorum-loopback", "input"), hook: "type filter hook input priority filter",
+			wants: []string{"ip daddr != 127.0.0.0/8 accept", "iif lo accept", "ct state established,related accept", "ct status dnat accept", "drop"},
 		},
-	}
+	}}
 }
 
-// script makes the chain, in place of whatever is left of it.
-func (c baseChain) script() string {
-	var script strings.Builder
-	fmt.Fprintf(&script, "add table %[1]s\nadd chain %[1]s %[2]s { %[3]s; policy accept; }\nflush chain %[1]s %[2]s\n", c.table, c.name, c.hook)
-	for _, rule := range c.wants {
-		fmt.Fprintln(&script, "add rule", c.table, c.name, rule)
+// script makes the chains, in place of whatever is left of them.
+func script(chains []baseChain) string {
+	var text strings.Builder
+	for _, c := range chains {
+		fmt.Fprintf(&text, "add table %[1]s\nadd chain %[1]s %[2]s { %[3]s; policy accept; }\nflush chain %[1]s %[2]s\n%[4]s\n", c.table, c.name, c.hook, c.needs)
+		for _, rule := range c.wants {
+			fmt.Fprintln(&text, "add rule", c.table, c.name, rule)
+		}
 	}
-	return script.String()
+	return text.String()
 }
 
 func (c baseChain) lacks() bool {
@@ -160,17 +168,28 @@ func (c baseChain) lacks() bool {
 	return err != nil || has < len(c.wants)
 }
 
-// load replaces all of its own chains, in one transaction.
-func (t Tables) load(ctx context.Context) (ok bool) {
-	var script strings.Builder
-	for _, c := range t.own() {
-		script.WriteString(c.script())
+// ruleSet is chains that are loaded in one transaction.
+type ruleSet struct {
+	what   string // they are for
+	chains []baseChain
+	loaded bool   // what was there before may be of a time when the machine had another address
+	failed string // why they were not, as it was logged
+}
+
+// keep loads them, unless it has done so and they are there still.
+func (s *ruleSet) keep(ctx context.Context, log *slog.Logger) {
+	if s.loaded && !slices.ContainsFunc(s.chains, baseChain.lacks) {
+		return
 	}
-	err := nft(ctx, script.String())
-	if err != nil && !errors.Is(ctx.Err(), context.Canceled) {
-		t.Log.Warn("cannot load the rules for the DNS, the API and the loopback", "reason", err)
+	err := nft(ctx, script(s.chains))
+	if s.loaded = err == nil; s.loaded {
+		s.failed = ""
+		return
 	}
-	return err == nil
+	if err.Error() != s.failed && !errors.Is(ctx.Err(), context.Canceled) {
+		s.failed = err.Error()
+		log.Warn("cannot load rules of nftables", "for", s.what, "reason", err)
+	}
 }
 
 // bypassPatience is short: a node that stops needs its time for etcd.
@@ -186,8 +205,8 @@ func (t *Tables) Bypass(ctx context.Context) (end func()) {
 	without.Balancer = netip.AddrPort{}
 	limited, cancel := context.WithTimeout(ctx, bypassPatience)
 	defer cancel()
-	without.load(limited)
-	return func() { t.load(ctx) }
+	without.own().keep(limited, t.Log)
+	return func() { t.own().keep(ctx, t.Log) }
 }
 
 // secondTry is after how many looks a component is told once more, and then let be: what it wrote may have been removed

@@ -13,7 +13,6 @@ import (
 	"kuorum/internal/nftable"
 )
 
-// TestTables: who has lost its rules is started anew, twice at most, and until that has worked.
 // fakeWriters notes what is done to components.
 type fakeWriters struct {
 	did     []string
@@ -32,6 +31,7 @@ func (w *fakeWriters) Signal(name string, _ int, sig syscall.Signal) bool {
 	return !w.refuses
 }
 
+// TestTables: who has lost its rules is started anew, twice at most, and until that has worked.
 func TestTables(t *testing.T) {
 	const all = "table ip flannel-ipv4\ntable ip kube-proxy"
 	var told fakeWriters

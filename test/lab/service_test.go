@@ -208,7 +208,7 @@ func TestPodNetworkHeals(t *testing.T) {
 	near, _ := on("cp2")
 	far, address := on("cp1")
 	const chains = "nft list chain ip kube-proxy services && nft list chain ip6 kube-proxy services && nft list chain ip flannel-ipv4 postrtg && " +
-		"nft list table ip kuorum-dns && nft list table ip kuorum-api && nft list table ip kuorum-loopback"
+		"nft list table ip kuorum-dns && nft list table ip kuorum-api && nft list table ip kuorum-loopback && nft list chain ip kuorum-connect postrouting"
 	rules := l.on(t, "cp2", "sh", "-c", chains)
 	for _, damage := range []string{
 		"ip link delete flannel.1",

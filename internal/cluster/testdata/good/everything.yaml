@@ -24,6 +24,7 @@ spec:
     services: 10.200.0.0/20
     backend: host-gw
     mtu: 9000
+    connectTimeout: 3s
     ipv6:
       nodes: 2001:db8:1::/64
       pods: 2001:db8:2:100::/56
