@@ -33,7 +33,7 @@ func (a *app) agentCommand() *cobra.Command {
 		Use:   "agent",
 		Short: "The node agent: keeps the components of this machine running",
 		Long: `Runs the node that /etc/kuorum describes; where there is none, it waits until kuorum join has
-made the machine one. SIGTERM stops its components in reverse
+made the machine one. SIGTERM ends its pods, stops its components in reverse
 order and ends it; SIGUSR1, or a crash, ends the agent alone and leaves them to
 the next one.`,
 		Hidden: true,

@@ -143,7 +143,7 @@ func ownStatus(ctx context.Context) (cluster.NodeStatus, error) {
 }
 
 func (a *app) leaveCommand() *cobra.Command {
-	r := removal{timeout: 2 * time.Minute}
+	r := removal{timeout: 3 * time.Minute}
 	force := false
 	cmd := &cobra.Command{
 		Use:   "leave",

@@ -177,6 +177,11 @@ func (a *app) labStop() *cobra.Command {
 		return []step.Step{{Name: "shut " + name + " down", Do: func(ctx context.Context) error { return l.StopMachine(ctx, name) }}}
 	}
 	cmd := a.machineCommandFor(v)
+	cmd.Long = v.short + `.
+
+In a shutdown its pods leave their Services, and end as deleted ones do: preStop hook, stop signal, grace
+period, of 30 s at most. A container that ignores its signal, as "sleep" does, takes all of that.
+Then what the machine leads is handed over, and its components stop. Its pods are not moved elsewhere.`
 	cmd.Flags().BoolVar(&power, "power", false, "cut the power instead: every process ends at once")
 	return cmd
 }

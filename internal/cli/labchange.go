@@ -187,7 +187,7 @@ func (a *app) joinOnMachine(ctx context.Context, l *lab.Lab, node cluster.Node, 
 }
 
 func (a *app) labRemove() *cobra.Command {
-	r := removal{timeout: 2 * time.Minute}
+	r := removal{timeout: 3 * time.Minute}
 	cmd := &cobra.Command{
 		Use:   "remove NODE",
 		Short: "Take a node out of the cluster, and its machine out of the lab",

@@ -38,13 +38,13 @@ func (r *removal) flags(cmd *cobra.Command) {
 }
 
 func (a *app) nodeRemove() *cobra.Command {
-	r := removal{timeout: 2 * time.Minute}
+	r := removal{timeout: 3 * time.Minute}
 	cmd := &cobra.Command{
 		Use:   "remove NAME",
 		Short: "Take a node out of the cluster, dead or alive",
 		Long: `Takes a node out of etcd's member list, of cluster.yaml and of Kubernetes. A node that
-lives takes its pods out of their Services first; then it stops its components and puts its state
-away. A dead one must not come back with its old data: join it anew.`,
+lives takes its pods out of their Services and ends them first; then it stops its components and puts
+its state away. A dead one must not come back with its old data: join it anew.`,
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: a.completeNodes,
 		RunE: func(cmd *cobra.Command, args []string) error {

@@ -288,8 +288,8 @@ func agentLog() (*os.File, error) {
 	return os.OpenFile(filepath.Join(component.LogDir, component.AgentLog), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o640)
 }
 
-// shutDown stops the agent, which stops the components; then pods and
-// whatever else runs get SIGTERM and a moment. The kernel ends the rest with
+// shutDown stops the agent, which ends the pods and stops the components; then
+// whatever else runs gets SIGTERM and a moment. The kernel ends the rest with
 // this process.
 func (i *initProcess) shutDown(words <-chan string) {
 	ctx, cancel := context.WithTimeout(context.Background(), stopTimeout)

@@ -20,12 +20,13 @@ import (
 	"kuorum/internal/component"
 	"kuorum/internal/fault"
 	"kuorum/internal/host"
+	"kuorum/internal/shutdown"
 	"kuorum/internal/supervise"
 )
 
-// stopTimeout bounds a clean shutdown of a machine, in which etcd hands its
+// stopTimeout bounds a clean shutdown of a machine, in which its pods end, etcd hands its
 // leadership over and the API server finishes its requests.
-const stopTimeout = 90 * time.Second
+const stopTimeout = shutdown.Patience + 80*time.Second
 
 // kubeletSysctls are the kernel settings that a kubelet insists on. Machines
 // see them as set, so that the host's are not written.

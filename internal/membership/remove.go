@@ -20,8 +20,8 @@ const (
 	// leaveLife is how long a removed server may take to stop its components.
 	leaveLife = 25 * time.Second
 	// withdrawPatience is for a node that is to be removed: it takes 10 s at most for its kubelet to end, as many to leave its
-	// pods' Services, 4 s to hand over what it leads, and 5 s for its balancer to end once that has parted from its clients.
-	withdrawPatience = 30*time.Second + parting.Longest
+	// pods' Services, a minute to end the pods, 4 s to hand over what it leads, and 5 s for its balancer to end once that has parted from its clients.
+	withdrawPatience = 90*time.Second + parting.Longest
 )
 
 // Remove takes a node out of the cluster: out of cluster.yaml, out of etcd's

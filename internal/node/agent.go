@@ -51,6 +51,7 @@ type Options struct {
 type Agent struct {
 	options    Options
 	etc        string            // the directory of the node's files
+	containerd string            // its socket; none in tests, which would end the pods of their host
 	machine    component.Machine // its Spec is that of the start, see spec
 	components []component.Component
 	supervisor *supervise.Supervisor
@@ -66,6 +67,7 @@ type Agent struct {
 	refused    bool                // some did not take their files as the agent began
 
 	adopting, renewing sync.Mutex
+	withdrawing        sync.Mutex
 	rebuilding         sync.Mutex                   // held while its member is being replaced
 	spec               atomic.Pointer[cluster.Spec] // as the cluster has it
 	stale              atomic.Pointer[[]string]     // components that run as an earlier cluster.yaml had them
@@ -101,7 +103,7 @@ func NewAgent(options Options, disk membership.Disk, api *agent.Server) (*Agent,
 		return nil, fmt.Errorf("cannot prepare node %s: %w", machine.Node.Name, err)
 	}
 	a := &Agent{
-		options: options, etc: component.EtcDir, machine: machine, components: component.For(machine), started: time.Now(),
+		options: options, etc: component.EtcDir, containerd: component.ContainerdSocket, machine: machine, components: component.For(machine), started: time.Now(),
 		complete: make(chan struct{}), removed: make(chan struct{}), specChanged: make(chan struct{}, 1),
 		startOver: make(chan component.InitialCluster, 1), reread: make(chan struct{}, 1), api: api, patience: partingPatience,
 		book: history.NewBook(historyFile, component.VIPHistory, machine.Node.Name), loaded: map[string]string{},
@@ -276,7 +278,7 @@ func (a *Agent) Run(ctx context.Context) error {
 		case <-inner.Done():
 		case <-a.options.Stop:
 			stopped = true
-			a.leaveServices(inner)
+			a.shutDownPods(inner)
 			a.yieldLeads(inner)
 		case <-a.removed:
 		case initial := <-a.startOver:

@@ -15,13 +15,17 @@ import (
 	"kuorum/internal/agent"
 	"kuorum/internal/apiservice"
 	"kuorum/internal/cluster"
+	"kuorum/internal/component"
+	"kuorum/internal/cri"
 	"kuorum/internal/datadir"
 	"kuorum/internal/history"
+	"kuorum/internal/kubeapi"
 	"kuorum/internal/lease"
 	"kuorum/internal/lull"
 	"kuorum/internal/membership"
 	"kuorum/internal/pki"
 	"kuorum/internal/relocation"
+	"kuorum/internal/shutdown"
 )
 
 // serveAPI answers other agents and the CLI on the node's address, or where it
@@ -261,13 +265,15 @@ const awayFor = 15 * time.Second
 // withdraw answers membership.WithdrawPath until ctx ends, which is when the agent does. The other
 // servers do not listen to one that was removed, and it hears nobody: it would take the virtual
 // IP beside them. So its balancer, which keeps that, has ended before: the answer is given then. A worker's may have the addresses
-// of Services. What needs the balancer comes first: the pods leave their Services, and what leads here is handed over.
+// of Services. What needs the balancer comes first: the pods leave their Services and end, and what leads here is handed over.
 // kubelet comes back later than the balancer, once stays is nil: that of a removed node would register it anew.
 func (a *Agent) withdraw(ctx context.Context, away time.Duration, stays func(context.Context) error) http.HandlerFunc {
 	return serve(func(r *http.Request, _ nothing) (nothing, error) {
 		if err := a.mayMoveLeads(r); err != nil {
 			return nothing{}, err
 		}
+		a.withdrawing.Lock() // an order that is repeated must not run the pods' hooks beside the first
+		defer a.withdrawing.Unlock()
 		withdrawn, balancerBack := context.WithCancel(ctx)
 		inDoubt, kubeletBack := context.WithCancel(ctx)
 		defer time.AfterFunc(away, func() { // from the answer on
@@ -275,7 +281,7 @@ func (a *Agent) withdraw(ctx context.Context, away time.Duration, stays func(con
 			a.retry(ctx, "make sure that this node stays", stays)
 			kubeletBack()
 		})
-		a.leaveServices(inDoubt)
+		a.shutDownPods(inDoubt)
 		if a.server != nil {
 			limited, cancel := context.WithTimeout(r.Context(), yieldPatience)
 			defer cancel()
@@ -294,4 +300,38 @@ func (a *Agent) stays(ctx context.Context) error {
 		return errRemoved
 	}
 	return err
+}
+
+// shutDownPods has Services lead past this node's pods, and ends them while they have DNS and the API. Its kubelet stays away until ctx ends. It comes
+// before leads are handed over: a new controller-manager takes seconds to begin.
+func (a *Agent) shutDownPods(ctx context.Context) {
+	if !a.machine.Node.Role.RunsPods() || !a.joined() { // else the machine whose name this one takes may live still
+		return
+	}
+	await(ctx, time.Second, func() bool { pid, _ := a.supervisor.Runs("kubelet"); return pid != 0 }) // a new agent has not adopted it yet
+	if err := a.supervisor.Hold(ctx, "kubelet"); err != nil {
+		a.options.Log.Info("kubelet may come back, and start its pods again", "reason", err)
+	}
+	if err := a.announceAndTerminate(ctx); err != nil {
+		a.options.Log.Warn("the pods of this node have not ended in order", "reason", err)
+		return
+	}
+	a.options.Log.Info("the pods of this node have left their Services, and ended")
+}
+
+func (a *Agent) announceAndTerminate(ctx context.Context) error {
+	kubelet, err := kubeapi.New(filepath.Join(a.etc, "kubelet.conf"), shutdown.RequestPatience)
+	if err != nil {
+		return err
+	}
+	containerd, err := cri.New(a.containerd)
+	if err != nil {
+		return err
+	}
+	defer containerd.Close()
+	n := shutdown.Node{
+		Name: a.machine.Node.Name, Address: a.machine.Node.Address, Kubelet: kubelet, Runtime: containerd, Reached: component.APIReached(),
+		Proxy: kubeapi.Lazy{Kubeconfig: filepath.Join(a.etc, "kube-proxy.conf"), Patience: shutdown.RequestPatience},
+	}
+	return n.ShutDown(ctx)
 }

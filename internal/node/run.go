@@ -14,10 +14,8 @@ import (
 	"kuorum/internal/cluster"
 	"kuorum/internal/component"
 	"kuorum/internal/host"
-	"kuorum/internal/kubeapi"
 	"kuorum/internal/membership"
 	"kuorum/internal/podnet"
-	"kuorum/internal/shutdown"
 )
 
 // lookEvery is how often a machine that is no node looks whether it has become
@@ -141,7 +139,7 @@ const (
 	podsEnd = 5 * time.Second
 )
 
-// endPods ends what runs in pods, all at once. They have DNS until then; containerd clears up after them.
+// endPods ends what shutDownPods has left of them, or all where the node has not withdrawn, at once. They have DNS until then; containerd clears up after them.
 func (a *Agent) endPods(ctx context.Context) error {
 	if err := a.supervisor.Stop(ctx, servesPods()...); err != nil { // kubelet would start them again
 		return err
@@ -336,32 +334,6 @@ func resolver(file string) string {
 		return ""
 	}
 	return file
-}
-
-// leaveServices has Services lead past this node's pods, which are about to end. Its kubelet stays away until ctx ends. It comes
-// before leads are handed over: a new controller-manager takes seconds to begin.
-func (a *Agent) leaveServices(ctx context.Context) {
-	if !a.machine.Node.Role.RunsPods() || !a.joined() { // else the machine whose name this one takes may live still
-		return
-	}
-	if err := a.announceShutdown(ctx); err != nil {
-		a.options.Log.Warn("clients of Services may be led here until the node is missed", "reason", err)
-		return
-	}
-	a.options.Log.Info("no Service leads to this node's pods any more")
-}
-
-func (a *Agent) announceShutdown(ctx context.Context) error {
-	await(ctx, time.Second, func() bool { pid, _ := a.supervisor.Runs("kubelet"); return pid != 0 }) // a new agent has not adopted it yet
-	if err := a.supervisor.Hold(ctx, "kubelet"); err != nil {
-		a.options.Log.Info("kubelet may come back, and call its pods ready", "reason", err)
-	}
-	kubelet, err := kubeapi.New(filepath.Join(a.etc, "kubelet.conf"), shutdown.RequestPatience)
-	if err != nil {
-		return err
-	}
-	proxy := kubeapi.Lazy{Kubeconfig: filepath.Join(a.etc, "kube-proxy.conf"), Patience: shutdown.RequestPatience}
-	return shutdown.Node{Name: a.machine.Node.Name, Kubelet: kubelet, Proxy: proxy, Reached: component.APIReached()}.Announce(ctx)
 }
 
 // dropVIP is for a server that was removed without having withdrawn: the others do not

@@ -1,4 +1,4 @@
-// Package shutdown tells Kubernetes that a node is about to stop, so that Services lead past its pods before these end (ADR 0061).
+// Package shutdown tells Kubernetes that a node is about to stop, so that Services lead past its pods (ADR 0061), and then ends these in order (ADR 0064).
 //
 // Kubernetes would find out by itself after its grace period, and lead clients to the pods until then. kubelet's own
 // graceful node shutdown (KEP-2000) hears of a stop from systemd-logind only.
@@ -20,13 +20,14 @@ import (
 )
 
 const (
-	// Patience is the longest that Announce takes.
-	Patience = 10 * time.Second
+	// Patience is the longest that ShutDown takes.
+	Patience = announcePatience + terminatePatience
 	// RequestPatience is for a Node's clients. Right after the loss of etcd's quorum requests hang, and Reached does not know yet.
-	RequestPatience = Patience / tries
+	RequestPatience = announcePatience / tries
 )
 
 const (
+	announcePatience = 10 * time.Second
 	// spread is for each node's kube-proxy to follow the EndpointSlices, and for requests under way. Nothing tells when all have.
 	spread = time.Second
 	// tries are for connections that end with an API server; who is refused stays so.
@@ -51,22 +52,32 @@ type Proxy interface {
 // Node is one whose kubelet has ended: a running one would take all of this back, as the next one does.
 type Node struct {
 	Name    string
+	Address string // of its pods with hostNetwork
 	Kubelet Kubelet
 	Proxy   Proxy
+	Runtime Runtime
 	// Reached is nil while some API server is ready. Without one nothing is tried, or waited for.
 	Reached func(context.Context) error
 }
 
-// Announce says that the node's pods are not ready, and that the node is not. It blocks until no Service leads to
-// them any more, for Patience at most. After an error some may, until Kubernetes finds out by itself.
-func (n Node) Announce(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, Patience)
+// ShutDown takes the node's pods out of their Services, and then ends their containers. The objects stay, and the next kubelet goes by
+// their restartPolicy. It blocks for Patience at most. Nothing that fails keeps it from the rest: the error has all of that.
+func (n Node) ShutDown(ctx context.Context) error {
+	// Noted at the beginning, since the API may be stopping too.
+	pods := map[kubeapi.Key]spec{}
+	announced := n.announce(ctx, pods)
+	return errors.Join(announced, n.terminate(ctx, pods))
+}
+
+// announce says that the node's pods are not ready, and that the node is not, and notes them in pods. It blocks until no Service leads to
+// them any more. After an error some may, until Kubernetes finds out by itself.
+func (n Node) announce(ctx context.Context, pods map[kubeapi.Key]spec) error {
+	ctx, cancel := context.WithTimeout(ctx, announcePatience)
 	defer cancel()
-	pods, err := n.insist(ctx)
-	if err != nil {
+	if err := n.insist(ctx, pods); err != nil {
 		return fmt.Errorf("cannot say that %s stops: %w", n.Name, err)
 	}
-	if pods == 0 {
+	if len(pods) == 0 {
 		return nil
 	}
 	if err := n.awaitSlices(ctx); err != nil {
@@ -77,36 +88,37 @@ func (n Node) Announce(ctx context.Context) error {
 }
 
 // insist is mark, more than once if need be.
-func (n Node) insist(ctx context.Context) (pods int, err error) {
+func (n Node) insist(ctx context.Context, pods map[kubeapi.Key]spec) error {
 	for try := 1; ; try++ {
 		if err := n.Reached(ctx); err != nil {
-			return 0, fmt.Errorf("no API server is ready: %w", err)
+			return fmt.Errorf("no API server is ready: %w", err)
 		}
-		if pods, err = n.mark(ctx); err == nil || try == tries || !pause.For(ctx, tryAgain) {
-			return pods, err
+		if err := n.mark(ctx, pods); err == nil || try == tries || !pause.For(ctx, tryAgain) {
+			return err
 		}
 	}
 }
 
 // pod is what counts here of a Pod (v1).
 type pod struct {
-	Metadata struct{ Namespace, Name string }
+	Metadata kubeapi.Key
+	Spec     spec
 	Status   struct{ Conditions []condition }
 }
 
 type condition struct{ Type, Status string }
 
-// mark returns how many pods the node has. The node comes last, and only if no pod is left: the controller-manager marks the
+// mark has the node come last, and only if no pod is left: the controller-manager marks the
 // pods of a node that it has seen go silent while Ready, and of no other.
-func (n Node) mark(ctx context.Context) (pods int, err error) {
+func (n Node) mark(ctx context.Context, pods map[kubeapi.Key]spec) error {
 	var marking errgroup.Group
 	marking.SetLimit(atOnce)
-	err = n.Kubelet.List(ctx, "/api/v1/pods?fieldSelector="+url.QueryEscape("spec.nodeName="+n.Name), func(object json.RawMessage) error {
+	err := n.Kubelet.List(ctx, "/api/v1/pods?fieldSelector="+url.QueryEscape("spec.nodeName="+n.Name), func(object json.RawMessage) error {
 		var p pod
 		if err := json.Unmarshal(object, &p); err != nil {
 			return err
 		}
-		pods++
+		pods[p.Metadata] = p.Spec
 		if slices.Contains(p.Status.Conditions, condition{"Ready", "True"}) {
 			marking.Go(func() error {
 				return n.unready(ctx, "/api/v1/namespaces/"+p.Metadata.Namespace+"/pods/"+p.Metadata.Name, "NodeShutdown")
@@ -115,9 +127,9 @@ func (n Node) mark(ctx context.Context) (pods int, err error) {
 		return nil
 	})
 	if err := errors.Join(err, marking.Wait()); err != nil {
-		return pods, err
+		return err
 	}
-	return pods, n.unready(ctx, "/api/v1/nodes/"+n.Name, "KubeletNotReady")
+	return n.unready(ctx, "/api/v1/nodes/"+n.Name, "KubeletNotReady")
 }
 
 // unready sets the condition Ready of the object at path, if that is still there. Reasons and message are kubelet's own for a shutdown.

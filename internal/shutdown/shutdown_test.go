@@ -23,6 +23,7 @@ import (
 // api is that of a cluster with the node w1.
 type api struct {
 	pods    map[string]string  // their condition Ready, by name
+	specs   map[string]string  // fields of theirs in JSON, by name
 	refuse  map[string][]error // the next answers to patches, by path
 	changes []change           // of the EndpointSlices
 	down    error
@@ -43,8 +44,8 @@ func (a *api) List(_ context.Context, path string, item func(json.RawMessage) er
 		return errors.New("a kubelet may not list " + path)
 	}
 	for name, ready := range a.pods {
-		const pod = `{"metadata":{"namespace":"shop","name":%q},"status":{"conditions":[{"type":"PodScheduled","status":"True"},{"type":"Ready","status":%q}]}}`
-		if err := item(fmt.Appendf(nil, pod, name, ready)); err != nil {
+		const pod = `{"metadata":{"namespace":"shop","name":%q},"spec":{%s},"status":{"conditions":[{"type":"PodScheduled","status":"True"},{"type":"Ready","status":%q}]}}`
+		if err := item(fmt.Appendf(nil, pod, name, a.specs[name], ready)); err != nil {
 			return err
 		}
 	}
@@ -72,8 +73,20 @@ func (a *api) Follow(ctx context.Context, _ string, heed func(kubeapi.Event)) {
 	<-ctx.Done()
 }
 
-func (a *api) announce(ctx context.Context) error {
-	return Node{Name: "w1", Kubelet: a, Proxy: a, Reached: func(context.Context) error { return a.down }}.Announce(ctx)
+func (a *api) node() Node {
+	return Node{Name: "w1", Kubelet: a, Proxy: a, Runtime: &runtime{}, Reached: func(context.Context) error { return a.down }}
+}
+
+// checkEnd wants do to take that long, and to end with an error that says so; without words, with none.
+func checkEnd(t *testing.T, do func(context.Context) error, takes time.Duration, says string) {
+	t.Helper()
+	begun := time.Now()
+	if err := do(t.Context()); (err == nil) != (says == "") || err != nil && !strings.Contains(err.Error(), says) {
+		t.Errorf("it ends with %v, want %q", err, says)
+	}
+	if took := time.Since(begun); took != takes {
+		t.Errorf("it takes %v, want %v", took, takes)
+	}
 }
 
 func slice(after time.Duration, name, node, conditions string) change {
@@ -112,7 +125,7 @@ func TestAnnounce(t *testing.T) {
 		},
 		"nobody writes the slices": {
 			api:     &api{pods: ready, changes: []change{slice(0, "a", "w1", serves), synced}},
-			patched: []string{web, node}, took: Patience, err: "still have them",
+			patched: []string{web, node}, took: announcePatience, err: "still have them",
 		},
 		"the API goes meanwhile": {
 			api:     &api{pods: ready, changes: []change{slice(0, "a", "w1", serves), synced, {time.Second, kubeapi.Event{Kind: kubeapi.Failed, Err: reset}}}},
@@ -134,14 +147,7 @@ func TestAnnounce(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				begun := time.Now()
-				err := c.api.announce(t.Context())
-				if (err == nil) != (c.err == "") || err != nil && !strings.Contains(err.Error(), c.err) {
-					t.Errorf("it ends with %v, want %q", err, c.err)
-				}
-				if took := time.Since(begun); took != c.took {
-					t.Errorf("it takes %v, want %v", took, c.took)
-				}
+				checkEnd(t, c.api.node().ShutDown, c.took, c.err)
 				if diff := cmp.Diff(c.patched, c.api.patched); diff != "" {
 					t.Error(diff)
 				}
@@ -153,7 +159,7 @@ func TestAnnounce(t *testing.T) {
 // TestOtherConditionsStay has Kubernetes' own code apply the patch.
 func TestOtherConditionsStay(t *testing.T) {
 	a := &api{}
-	if err := a.announce(t.Context()); err != nil {
+	if err := a.node().ShutDown(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	const before = `{"status":{"conditions":[{"type":"DiskPressure","status":"True"},{"type":"Ready","status":"True"}]}}`

@@ -33,17 +33,17 @@ spec:
     command: [sh, -c, 'while true; do echo tick; sleep 0.2; done & exec cat']
 `
 
-func makeTools(t *testing.T, l *lab) {
+// runShell has a pod of the image shell:1 run until the test ends.
+func (l *lab) runShell(t *testing.T, name, pod string) {
 	t.Helper()
 	archive := filepath.Join(t.TempDir(), "shell.tar")
 	writeShellImage(t, archive)
 	l.run(t, "image", "import", archive)
-	manifest := fileOf(t, toolsPod)
-	l.kubectl(t, "apply", "-f", manifest)
+	l.kubectl(t, "apply", "-f", fileOf(t, pod))
 	t.Cleanup(func() {
-		l.kubectl(t, "delete", "pod", "tools", "--grace-period=0", "--force", "--wait=true", "--timeout=60s")
+		l.kubectl(t, "delete", "pod", name, "--grace-period=0", "--force", "--wait=true", "--timeout=60s")
 	})
-	l.kubectl(t, "wait", "--for=condition=Ready", "pod/tools", "--timeout=60s")
+	l.kubectl(t, "wait", "--for=condition=Ready", "pod/"+name, "--timeout=60s")
 }
 
 // throughVIP is kubectl on a machine, by the virtual IP.
@@ -55,7 +55,7 @@ func throughVIP(l *lab, machine string, args ...string) []string {
 // request, from another machine through the virtual IP and a balancer.
 func TestToolsThroughTheVirtualIP(t *testing.T) {
 	l := threeServers(t)
-	makeTools(t, l)
+	l.runShell(t, "tools", toolsPod)
 	client := others(l.holder(t, "cp1", "cp2", "cp3"))[0]
 	through := func(args ...string) []string { return throughVIP(l, client, args...) }
 	ok := func(want string, args ...string) {
@@ -102,7 +102,7 @@ for i in $(seq 50); do curl -sS --max-time 2 http://127.0.0.1:18080/ 2>/dev/null
 // nothing is left of that on the servers.
 func TestMovesKeepConnections(t *testing.T) {
 	l := threeServers(t)
-	makeTools(t, l)
+	l.runShell(t, "tools", toolsPod)
 	all := []string{"cp1", "cp2", "cp3"}
 	holder := l.holder(t, all...)
 	client, heir := others(holder)[0], others(holder)[1]
@@ -176,7 +176,7 @@ func untilSaid(t *testing.T, args []string, input, word string, then ...func()) 
 	return nil
 }
 
-// writeShellImage makes an image of the host's static busybox.
+// writeShellImage makes an image of the host's static busybox, with a stop signal of its own.
 func writeShellImage(t *testing.T, path string) {
 	t.Helper()
 	busybox, err := exec.LookPath("busybox")
@@ -210,7 +210,7 @@ func writeShellImage(t *testing.T, path string) {
 	sum := fmt.Sprintf("sha256:%x", sha256.Sum256(layer.Bytes()))
 	config, err := json.Marshal(map[string]any{
 		"architecture": runtime.GOARCH, "os": "linux",
-		"config": map[string]any{"Env": []string{"PATH=/bin"}}, "rootfs": map[string]any{"type": "layers", "diff_ids": []string{sum}},
+		"config": map[string]any{"Env": []string{"PATH=/bin"}, "StopSignal": "SIGUSR1"}, "rootfs": map[string]any{"type": "layers", "diff_ids": []string{sum}},
 	})
 	if err != nil {
 		t.Fatal(err)
