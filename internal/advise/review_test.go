@@ -204,3 +204,17 @@ func TestVoters(t *testing.T) {
 		})
 	}
 }
+
+func TestNobodyReliesOnAVoterThatStops(t *testing.T) {
+	w := wellWorld(t, 3, 0)
+	w.node("cp2").Stopping = true
+	voters := Voters(w.spec, w.reports)
+	if cluster.Without(voters, "cp3").Holds() || !cluster.Without(voters, "cp2").Holds() {
+		t.Errorf("while cp2 is shut down the voters are %v", voters)
+	}
+	for _, m := range ReviewEtcd(w.spec, w.reports, noon()).Members {
+		if !m.Healthy || m.Stopping != (m.Node == "cp2") {
+			t.Errorf("a member is %+v", m)
+		}
+	}
+}

@@ -14,13 +14,22 @@ import (
 // each takes part in the quorum now. Without any member that answers, the
 // spec's etcd nodes stand for them, none of them healthy. Those that somebody else
 // runs are called by their IDs, so that none is taken for a node. reports are as for
-// Review.
+// Review. It is for guards: the member of a node that is being shut down counts as gone already.
 func Voters(spec *cluster.Spec, reports []cluster.NodeReport) []cluster.Voter {
 	v := &view{spec: spec, nodes: ordered(spec, reports)}
 	v.best = best(v.nodes)
 	v.members = v.listMembers()
 	v.presume()
-	return v.voters()
+	voters := v.voters()
+	for i, voter := range voters {
+		voters[i].Healthy = voter.Healthy && !v.stopping(voter.Name)
+	}
+	return voters
+}
+
+func (v *view) stopping(node string) bool {
+	r := v.report(node)
+	return answered(r) && r.Status.Stopping
 }
 
 // member is one entry of the member list.
@@ -209,6 +218,8 @@ type Member struct {
 	Healthy bool   `json:"healthy"`       // it takes part; a learner: it follows the leader
 	Why     string `json:"why,omitempty"` // it is not healthy
 	Lag     uint64 `json:"lag"`           // entries that it has applied less than the best
+	// Stopping tells that its node is being shut down: it may be Healthy, and not for long.
+	Stopping bool `json:"stopping,omitempty"`
 	// Status is what it says itself; nil when it does not answer.
 	Status *cluster.EtcdStatus `json:"status,omitempty"`
 }
@@ -242,7 +253,7 @@ func ReviewEtcd(spec *cluster.Spec, reports []cluster.NodeReport, now time.Time)
 }
 
 func (v *view) tell(m member) Member {
-	told := Member{EtcdMember: m.EtcdMember, Label: m.name, Node: m.node, State: v.stateOf(m), Status: m.status}
+	told := Member{EtcdMember: m.EtcdMember, Label: m.name, Node: m.node, State: v.stateOf(m), Stopping: v.stopping(m.node), Status: m.status}
 	told.Healthy = m.status != nil && v.follows(m.status) && (m.Learner || v.takesPart(m)) || v.presumed[m.ID]
 	if !told.Healthy {
 		told.Why = v.absence(m)

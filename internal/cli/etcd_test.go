@@ -108,6 +108,7 @@ func TestRemovalIsGuarded(t *testing.T) {
 		{"the leader", func(*advise.Etcd) {}, 1, "2 voters, quorum 2, may lose 0", 0, "cp1"},
 		{"the one that is off", func(e *advise.Etcd) { fail(&e.Members[2]) }, 2, "2 voters, quorum 2, may lose 0", 0, ""},
 		{"another while one is off", func(e *advise.Etcd) { fail(&e.Members[2]) }, 0, "2 voters, 1 healthy, quorum 2, no quorum", cluster.ExitRefused, ""},
+		{"another while one is shut down", func(e *advise.Etcd) { e.Members[2].Stopping = true }, 0, "2 voters, 1 healthy, quorum 2, no quorum", cluster.ExitRefused, ""},
 		{"a learner while one is off", func(e *advise.Etcd) { fail(&e.Members[2]); learn(&e.Members[0]) }, 0, "2 voters, 1 healthy, quorum 2, no quorum", 0, ""},
 		{"the last", func(e *advise.Etcd) { e.Members = e.Members[1:2] }, 0, "0 voters, quorum 1, no quorum", cluster.ExitRefused, ""},
 		{"the last that is off", func(e *advise.Etcd) { e.Members = e.Members[1:2]; fail(&e.Members[0]) }, 0, "0 voters, quorum 1, no quorum", cluster.ExitRefused, ""},

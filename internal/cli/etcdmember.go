@@ -93,7 +93,7 @@ func votersOf(e advise.Etcd) []cluster.Voter {
 	var voters []cluster.Voter
 	for _, m := range e.Members {
 		if !m.Learner {
-			voters = append(voters, cluster.Voter{Name: m.ID, Healthy: m.Healthy})
+			voters = append(voters, cluster.Voter{Name: m.ID, Healthy: m.Healthy && !m.Stopping})
 		}
 	}
 	return voters

@@ -39,6 +39,8 @@ type NodeStatus struct {
 	Stale []string `json:"stale,omitempty"`
 	// Rebuilding tells that the node has the order to replace its member of etcd, and has not started the new one yet.
 	Rebuilding bool `json:"rebuilding,omitempty"`
+	// Stopping tells that the node is being shut down. Its member of etcd votes until its pods have ended, which may take a minute.
+	Stopping bool `json:"stopping,omitempty"`
 	// Lost is the address that the node has in cluster.yaml and not on its
 	// machine, which has Addresses. Nothing of the node is started then.
 	Lost      string   `json:"lost,omitempty"`

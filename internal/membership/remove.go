@@ -57,13 +57,23 @@ func (s *Service) Remove(ctx context.Context, r Removal) (Removed, error) {
 	if sums.Behind != "" && !r.Force {
 		return sums, notYet(node, sums.Behind)
 	}
+	return sums, s.takeOut(ctx, spec, node, r)
+}
+
+// takeOut carries out a removal that the guard has let pass.
+func (s *Service) takeOut(ctx context.Context, spec *cluster.Spec, node cluster.Node, r Removal) error {
 	withdraws := node.Role.RunsPods() && s.Agents.Report(ctx, node).Error == ""
 	if withdraws {
 		s.tell(ctx, node, WithdrawPath, withdrawPatience)
 	}
+	if withdraws && spec.HasMember(node) { // its pods may have taken a minute
+		if _, err := s.guard(ctx, spec, node, r.Force); err != nil {
+			return err
+		}
+	}
 	l, err := s.strike(ctx, node)
 	if err != nil {
-		return sums, err
+		return err
 	}
 	if node.Role == cluster.RoleBalancer {
 		s.tell(ctx, node, LookPath, time.Second)
@@ -72,9 +82,9 @@ func (s *Service) Remove(ctx context.Context, r Removal) (Removed, error) {
 		s.awaitLeft(ctx, l)
 	}
 	if err := s.finishLeave(ctx, l); err != nil || !spec.HasMember(node) {
-		return sums, err
+		return err
 	}
-	return sums, s.removeLate(ctx, join{Name: node.Name, PeerURL: peerURL(node)})
+	return s.removeLate(ctx, join{Name: node.Name, PeerURL: peerURL(node)})
 }
 
 // tell has a node that may hold an address know that it goes before the others do: one that

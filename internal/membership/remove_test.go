@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -317,6 +318,25 @@ func TestRemoveHasTheNodeWithdraw(t *testing.T) {
 				t.Errorf("it is on the list: %v; or it was not asked once, while it was", in)
 			}
 		})
+	}
+}
+
+// TestVoterFailsWhileAnotherWithdraws: the guard looks again.
+func TestVoterFailsWhileAnotherWithdraws(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, 2)
+	var withdrawn atomic.Bool
+	w.lives(t, "cp1", func(ctx context.Context) cluster.NodeStatus {
+		return cluster.NodeStatus{Name: "cp1", Role: cluster.RoleServer, Etcd: new(w.service.Etcd.Status(ctx)), Stopping: withdrawn.Load()}
+	})
+	mux := http.NewServeMux()
+	mux.HandleFunc("GET "+agent.StatusPath, func(rw http.ResponseWriter, _ *http.Request) { _, _ = rw.Write([]byte("{}")) })
+	mux.HandleFunc("POST "+WithdrawPath, func(http.ResponseWriter, *http.Request) { withdrawn.Store(true) })
+	w.answers(t, "cp2", mux)
+	_, err := w.service.Remove(within(t), Removal{Name: "cp2"})
+	wants(t, err, cluster.ExitRefused, "refused to remove cp2")
+	if !withdrawn.Load() || !cmp.Equal(w.now(t), w.spec) {
+		t.Error("it was refused at first, or the refusal did something")
 	}
 }
 

@@ -47,6 +47,11 @@ func (a *Agent) Status(ctx context.Context) cluster.NodeStatus {
 		Started: a.started.UTC(), Ready: true, Config: a.spec.Load().Digest(), Rebuilding: membership.Rejoins(a.etc),
 		Disk: diskStatus(component.VarDir), Certificates: keyring.Certificates(component.EtcDir), TokenKeys: keyring.TokenKeys(component.EtcDir),
 	}
+	select {
+	case <-a.options.Stop:
+		s.Ready, s.Stopping = false, true
+	default:
+	}
 	if a.place.astray {
 		s.Ready, s.Lost, s.Addresses = false, a.machine.Node.Address, a.place.addresses
 	}

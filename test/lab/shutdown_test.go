@@ -55,6 +55,9 @@ func TestPodsEndInOrder(t *testing.T) {
 		l.kubectl(t, "wait", "--for=condition=Ready", "pod/tidy", "--timeout=60s")
 	})
 	eventually(t, 30*time.Second, func() error { return noted("order", "hook\n") })
+	if r := try(t, "-c", l.name, "lab", "stop", "--dry-run", "cp3"); r.code != 5 {
+		t.Errorf("the shutdown of a second voter meanwhile ends with %d: %s", r.code, r.talk)
+	}
 	if err := errors.Join(os.WriteFile(notes+"/go", nil, 0o644), stop.Wait()); err != nil {
 		t.Fatal(err)
 	}
