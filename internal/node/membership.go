@@ -17,6 +17,7 @@ import (
 	"kuorum/internal/membership"
 	"kuorum/internal/pki"
 	"kuorum/internal/relocation"
+	"kuorum/internal/shutdown"
 )
 
 // maxRequest bounds what a caller may send: some of them are strangers.
@@ -355,7 +356,14 @@ func newMembership(m component.Machine, options Options, s *server, agents *agen
 	}
 	return &membership.Service{
 		Self: m.Node.Name, Register: register, Etcd: s.etcd, Apart: s.apart, External: s.external != nil, Agents: agents,
-		Dir: component.EtcDir, Log: options.Log, DeleteNode: s.api.deleteNode,
+		Dir: component.EtcDir, Log: options.Log,
+		DeleteNode: func(ctx context.Context, name string) error {
+			// Kubernetes misses no node that it does not know: the pods of a dead one would be ready until they are collected.
+			if err := shutdown.AnnounceFor(ctx, s.api.Client, name); err != nil {
+				options.Log.Warn("the pods of a removed node may get clients for another minute", "node", name, "reason", err)
+			}
+			return s.api.deleteNode(ctx, name)
+		},
 	}
 }
 

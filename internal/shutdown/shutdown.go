@@ -69,6 +69,13 @@ func (n Node) ShutDown(ctx context.Context) error {
 	return errors.Join(announced, n.terminate(ctx, pods))
 }
 
+// AnnounceFor is the first half of ShutDown, for a node that may be dead, by a client with the rights of its kubelet and kube-proxy. It blocks
+// for 10 s at most. After an error Services may lead to its pods still.
+func AnnounceFor(ctx context.Context, api *kubeapi.Client, node string) error {
+	n := Node{Name: node, Kubelet: api, Proxy: api, Reached: func(context.Context) error { return nil }}
+	return n.announce(ctx, map[kubeapi.Key]spec{})
+}
+
 // announce says that the node's pods are not ready, and that the node is not, and notes them in pods. It blocks until no Service leads to
 // them any more. After an error some may, until Kubernetes finds out by itself.
 func (n Node) announce(ctx context.Context, pods map[kubeapi.Key]spec) error {

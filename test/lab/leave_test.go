@@ -20,6 +20,20 @@ func copyTree(t *testing.T, from, to string) {
 	}
 }
 
+// guest has a pod run on a node. notReady is for right after the removal of that.
+func (l *lab) guest(t *testing.T, node, pod string) (notReady func()) {
+	t.Helper()
+	l.kubectl(t, "run", pod, "--image="+components.PauseImage, `--overrides={"spec":{"nodeName":"`+node+`"}}`)
+	t.Cleanup(func() { l.kubectl(t, "delete", "pod", pod, "--force", "--ignore-not-found") })
+	l.kubectl(t, "wait", "--for=condition=Ready", "--timeout=30s", "pod/"+pod)
+	return func() {
+		t.Helper()
+		if ready := l.kubectl(t, "get", "pod", pod, "-o", `jsonpath={.status.conditions[?(@.type=="Ready")].status}`); ready != "False" {
+			t.Errorf("the pod of a node that was removed is ready: %q", ready)
+		}
+	}
+}
+
 // TestNodeRemoveAndLeave: a server leaves alive, is not let in with the data of
 // its old member, joins again, is removed dead, and puts itself away when it
 // comes back.
@@ -32,15 +46,12 @@ func TestNodeRemoveAndLeave(t *testing.T) {
 	t.Cleanup(func() { l.run(t, "lab", "remove", "x1") })
 	l.run(t, "lab", "add", "x1")
 	l.awaitMembers(t, append([]string{"x1"}, three...))
-	l.kubectl(t, "run", "guest", "--image="+components.PauseImage, `--overrides={"spec":{"nodeName":"x1"}}`)
-	l.kubectl(t, "wait", "--for=condition=Ready", "--timeout=30s", "pod/guest")
+	notReady := l.guest(t, "x1", "guest")
 	old := l.disk("x1", "old-etcd")
 	copyTree(t, l.disk("x1", "var/lib/kuorum/etcd"), old)
 
 	l.on(t, "x1", "kuorum", "leave")
-	if ready := l.kubectl(t, "get", "pods", "--field-selector=spec.nodeName=x1", "-o", `jsonpath={.items[*].status.conditions[?(@.type=="Ready")].status}`); ready != "False" {
-		t.Errorf("the pod of a node that has left is ready: %q", ready)
-	}
+	notReady()
 	l.awaitSpare(t, "x1")
 	l.awaitMembers(t, three)
 	l.unchanged(t, taken, before)
@@ -61,8 +72,10 @@ func TestNodeRemoveAndLeave(t *testing.T) {
 		l.awaitMembers(t, append([]string{"x1"}, three...))
 	})
 	t.Run("a dead one is removed", func(t *testing.T) {
+		notReady := l.guest(t, "x1", "orphan")
 		l.run(t, "lab", "stop", "--power", "x1")
 		l.run(t, "node", "remove", "x1")
+		notReady()
 		l.unchanged(t, taken, before)
 		l.run(t, "lab", "start", "x1") // there is nothing to wait for
 		l.awaitSpare(t, "x1")
