@@ -6,6 +6,7 @@ import (
 	"context"
 	"fmt"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 )
@@ -93,12 +94,14 @@ func TestOtherNameservers(t *testing.T) {
 	}
 }
 
-// TestNamesOutliveAnotherNode: no lookup of a pod fails while the server that leads etcd loses its power and is missed.
-func TestNamesOutliveAnotherNode(t *testing.T) {
+// TestServicesOutliveAnotherNode: no lookup of a pod fails while the server that leads etcd loses its power and is missed. Its connections with a Service
+// get past the pod that was there.
+func TestServicesOutliveAnotherNode(t *testing.T) {
 	l := threeServers(t)
 	deployHello(t, l)
 	lost := l.awaitEtcd(t, "healthy").Leader
-	names := l.podNetwork(t, others(lost)[0]).resolver()
+	pod := l.podNetwork(t, others(lost)[0])
+	names, service := pod.resolver(), l.kubectl(t, "get", "service", "hello", "-o", "jsonpath={.spec.clusterIP}:80")
 	look := func() error {
 		ctx, cancel := context.WithTimeout(t.Context(), 4*time.Second) // before a resolver would ask again
 		defer cancel()
@@ -111,6 +114,9 @@ func TestNamesOutliveAnotherNode(t *testing.T) {
 		l.awaitReady(t)
 	})
 	l.run(t, "fault", "kill", lost)
+	var connecting sync.WaitGroup
+	defer connecting.Wait()
+	connecting.Go(func() { pod.connectPastTheDead(t, service) })
 	beat := time.NewTicker(10 * time.Millisecond)
 	defer beat.Stop()
 	for range 500 { // longer than an election

@@ -125,12 +125,16 @@ func (l *lab) podNetwork(t *testing.T, node string) podNetwork {
 
 // dial connects as the pod would, within a second.
 func (n podNetwork) dial(ctx context.Context, kind, address string) (net.Conn, error) {
+	return n.dialWithin(ctx, time.Second, kind, address)
+}
+
+func (n podNetwork) dialWithin(ctx context.Context, limit time.Duration, kind, address string) (net.Conn, error) {
 	pod, err := os.Open(string(n))
 	if err != nil {
 		return nil, err
 	}
 	defer pod.Close()
-	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	return host.DialIn(ctx, pod, kind, address)
 }

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -170,6 +171,27 @@ func (l *lab) withoutLoss(t *testing.T, node string, change func()) {
 		t.Logf("%d requests of the Service were answered", asked)
 	})
 	change()
+}
+
+// connectPastTheDead connects with a Service that has lost one of three pods, and does not know it. Each SYN is led there with that
+// chance: of 90 connections with four SYNs or more one fails, as a rule, where 30 would.
+func (n podNetwork) connectPastTheDead(t *testing.T, service string) {
+	var late, failed atomic.Int32
+	var all sync.WaitGroup
+	for range 90 {
+		all.Go(func() {
+			begun := time.Now()
+			if conn, err := n.dialWithin(t.Context(), 9*time.Second, "tcp", service); err != nil || conn.Close() != nil {
+				failed.Add(1)
+			} else if time.Since(begun) >= time.Second {
+				late.Add(1)
+			}
+		})
+	}
+	all.Wait()
+	if failed.Load() > 8 || late.Load() == 0 {
+		t.Errorf("of 90 connections with a Service %d fail, and %d are made at a later try", failed.Load(), late.Load())
+	}
 }
 
 // TestShutdownCostsServicesNothing: the pod of a server that is shut down leaves its Service first, and is in it again afterwards.
