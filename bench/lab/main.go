@@ -15,7 +15,7 @@
 //	go run ./bench/lab overlay [-n 5] [-for 5s]
 //	go run ./bench/lab calm [-for 30m]
 //	go run ./bench/lab outage [-n 5] [-for 60s] [-faults worker-cut,worker-freeze,server-cut,server-freeze,no-quorum]
-//	go run ./bench/lab service [-n 5] [-faults reboot,power,remove] [-lifecycle 'gracePeriod: 20s, toleration: 30s']
+//	go run ./bench/lab service [-n 5] [-faults reboot,power,remove,remove-dead] [-lifecycle 'gracePeriod: 20s, toleration: 30s'] [-network 'connectTimeout: 2m']
 package main
 
 import (
@@ -89,6 +89,7 @@ func measure(args []string) error {
 	length := flags.Duration("for", time.Minute, "how long to measure an idle lab, to write, to be busy, or to have a fault")
 	faults := flags.String("faults", "", "which faults: all, unless you say so")
 	lifecycle := flags.String("lifecycle", "", "the fields of spec.kubernetes.nodeLifecycle")
+	network := flags.String("network", "", "the fields of spec.network")
 	rate := flags.Int("rate", 5, "pods that are created in a second")
 	hostNetwork := flags.Bool("host-network", false, "pods without a network of their own: what a start costs with no CNI plugin at all")
 	if err := flags.Parse(args[1:]); err != nil {
@@ -124,7 +125,7 @@ func measure(args []string) error {
 	case "outage":
 		return b.outage(*faults, *n, *length)
 	case "service":
-		return b.service(*faults, *n, *lifecycle)
+		return b.service(*faults, *n, *lifecycle, *network)
 	}
 	return fmt.Errorf("unknown measurement %q", args[0])
 }

@@ -22,7 +22,7 @@ import (
 // helloPods are one on each node of the lab.
 const helloPods = 4
 
-// loss is a way for the worker to go, with a pod of a Service; both are commands of kuorum.
+// loss is a way for the worker to go, with a pod of a Service; both are commands of kuorum, of which goes may have several, parted by ";".
 type loss struct {
 	name       string
 	goes, back string
@@ -33,11 +33,12 @@ func losses() []loss {
 		{"reboot", "lab reboot w1", "lab start w1"},
 		{"power", "lab stop --power w1", "lab start w1"},
 		{"remove", "lab remove w1", "lab add --role worker w1"},
+		{"remove-dead", "lab stop --power w1; lab remove w1", "lab add --role worker w1"},
 	}
 }
 
-// service tells what the clients of a Service see of each of those, n times. lifecycle is spec.kubernetes.nodeLifecycle.
-func (b bench) service(names string, n int, lifecycle string) error {
+// service tells what the clients of a Service see of each of those, n times. lifecycle and network are fields of spec.kubernetes.nodeLifecycle and spec.network.
+func (b bench) service(names string, n int, lifecycle, network string) error {
 	chosen, err := choose(names, losses(), func(l loss) string { return l.name })
 	if err != nil {
 		return err
@@ -54,6 +55,9 @@ func (b bench) service(names string, n int, lifecycle string) error {
 	text := fmt.Sprintf("apiVersion: kuorum.dev/v1alpha1\nkind: Cluster\nmetadata: {name: %s}\nspec:\n  workers: 1\n", b.name)
 	if lifecycle != "" {
 		text += "  kubernetes: {nodeLifecycle: {" + lifecycle + "}}\n"
+	}
+	if network != "" {
+		text += "  network: {" + network + "}\n"
 	}
 	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 		return err
@@ -124,7 +128,7 @@ func (b bench) watchLoss(l loss, figures map[string][]float64) error {
 	}
 	begun, seen := time.Now(), make(chan tally, 1)
 	go func() { seen <- ask(ctx, network) }()
-	if err := b.order(l.goes); err != nil {
+	if err := b.order(strings.Split(l.goes, ";")...); err != nil {
 		return err
 	}
 	figures["the command, s"] = append(figures["the command, s"], time.Since(begun).Seconds())
@@ -139,7 +143,10 @@ func (b bench) watchLoss(l loss, figures map[string][]float64) error {
 	pause.For(ctx, 3*time.Second) // the new one must answer, too
 	end()
 	t := <-seen
-	for name, figure := range map[string]float64{"requests": float64(t.all), "requests that failed": float64(t.failed), "until the last of them, s": t.last.Seconds()} {
+	for name, figure := range map[string]float64{
+		"requests": float64(t.all), "requests that failed": float64(t.failed), "requests that were late": float64(t.late),
+		"the slowest answer, s": t.slowest.Seconds(), "until the last that failed or was late, s": t.last.Seconds(),
+	} {
 		figures[name] = append(figures[name], figure)
 	}
 	return err
@@ -171,18 +178,29 @@ func serving(ctx context.Context, api *kubeapi.Client) (string, error) {
 	return strings.Join(ready, " "), nil
 }
 
-// tally counts requests; last is when the last one that failed began, after the first of all.
+// tally counts requests. A late one is answered after a second or more.
 type tally struct {
-	all, failed int
-	last        time.Duration
+	all, failed, late int
+	slowest           time.Duration // of those that were answered
+	last              time.Duration // when the last one began that failed or was late, after the first of all
 }
 
-// ask begins 20 requests a second until ctx ends, at the NodePort of the machine with that network. Each has a new connection and a second.
+func (t *tally) count(at, took time.Duration, err error) {
+	if err != nil {
+		t.failed, t.last = t.failed+1, max(t.last, at)
+		return
+	}
+	if t.slowest = max(t.slowest, took); took >= time.Second {
+		t.late, t.last = t.late+1, max(t.last, at)
+	}
+}
+
+// ask begins 20 requests a second until ctx ends, at the NodePort of the machine with that network. Each has a new connection and ten seconds.
 func ask(ctx context.Context, network *os.File) (t tally) {
 	dial := func(ctx context.Context, kind, address string) (net.Conn, error) {
 		return host.DialIn(ctx, network, kind, address)
 	}
-	client := http.Client{Timeout: time.Second, Transport: &http.Transport{DialContext: dial, DisableKeepAlives: true}}
+	client := http.Client{Timeout: 10 * time.Second, Transport: &http.Transport{DialContext: dial, DisableKeepAlives: true}}
 	var mu sync.Mutex
 	var all sync.WaitGroup
 	for begun := time.Now(); pause.For(ctx, 50*time.Millisecond); t.all++ {
@@ -191,11 +209,10 @@ func ask(ctx context.Context, network *os.File) (t tally) {
 			resp, err := client.Get("http://198.18.0.11:30080")
 			if err == nil {
 				_ = resp.Body.Close()
-				return
 			}
 			mu.Lock()
 			defer mu.Unlock()
-			t.failed, t.last = t.failed+1, max(t.last, at)
+			t.count(at, time.Since(begun)-at, err)
 		})
 	}
 	all.Wait()
