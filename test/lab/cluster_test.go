@@ -52,11 +52,9 @@ func TestThreeServersAreUp(t *testing.T) {
 // deployHello runs the application of the README on every machine.
 func deployHello(t *testing.T, l *lab) {
 	t.Helper()
-	archive := filepath.Join(t.TempDir(), "hello.tar")
-	buildHello(t, archive)
-	out := try(t, "-c", l.name, "image", "import", archive)
-	if out.code != 0 {
-		t.Fatal(out.talk)
+	if !l.hasHello {
+		l.run(t, "image", "import", helloArchive(t, "hello:1"))
+		l.hasHello = true
 	}
 	patiently(t, time.Minute, func() error { // a node that was shut down is Ready a moment before it takes pods
 		if keys := l.kubectl(t, "get", "nodes", "-o", `jsonpath={.items[*].spec.taints[?(@.effect=="NoSchedule")].key}`); strings.Contains(keys, "node.kubernetes.io/") {
@@ -69,6 +67,19 @@ func deployHello(t *testing.T, l *lab) {
 	t.Cleanup(func() {
 		l.kubectl(t, "delete", "-f", example(t, "hello.yaml"), "--cascade=foreground", "--wait=true", "--timeout=60s") // its pods too: others may have the same names
 	})
+}
+
+// helloArchive has the application of the README by that name. It is built once for all tests, and none may change it.
+func helloArchive(t *testing.T, image string) string {
+	t.Helper()
+	archive := filepath.Join(tests.dir, strings.ReplaceAll(image, ":", "-")+".tar")
+	if _, err := os.Stat(archive); err == nil {
+		return archive
+	}
+	if out, err := exec.Command("sh", example(t, "build.sh"), archive, image).CombinedOutput(); err != nil {
+		t.Fatalf("cannot build the example: %v\n%s", err, out)
+	}
+	return archive
 }
 
 func example(t *testing.T, name string) string {

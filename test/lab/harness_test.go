@@ -7,6 +7,7 @@ package lab_test
 
 import (
 	"bytes"
+	"context"
 	"encoding/json"
 	"errors"
 	"flag"
@@ -20,6 +21,8 @@ import (
 	"testing"
 	"time"
 
+	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	typed "k8s.io/client-go/kubernetes/typed/core/v1"
 	"k8s.io/client-go/tools/clientcmd"
 
@@ -119,7 +122,10 @@ func cleanUp(before snapshot) int {
 }
 
 // lab is one lab of the tests.
-type lab struct{ name string }
+type lab struct {
+	name     string
+	hasHello bool // its machines have the image
+}
 
 // threeServers is the shared lab, whole: a test that breaks it mends it.
 func threeServers(t *testing.T) *lab {
@@ -363,12 +369,25 @@ func (l *lab) awaitReady(t *testing.T) {
 				return fmt.Errorf("machine %s is not ready: %+v", m.Name, m.Agent.Components)
 			}
 		}
-		out := try(t, "-c", l.name, "kubectl", "wait", "node", "--all", "--for=condition=Ready", "--timeout=1s")
-		if out.code != 0 {
-			return errors.New(out.talk)
-		}
-		return nil
+		return l.nodesReady(t)
 	})
+}
+
+func (l *lab) nodesReady(t *testing.T) error {
+	t.Helper()
+	nodes, err := l.client(t).Nodes().List(context.WithoutCancel(t.Context()), metav1.ListOptions{}) // cleanups ask too
+	if err != nil || len(nodes.Items) == 0 {
+		return errors.Join(errors.New("there are no nodes"), err)
+	}
+	ready := func(c corev1.NodeCondition) bool {
+		return c.Type == corev1.NodeReady && c.Status == corev1.ConditionTrue
+	}
+	for _, n := range nodes.Items {
+		if !slices.ContainsFunc(n.Status.Conditions, ready) {
+			return fmt.Errorf("node %s is not ready: %+v", n.Name, n.Status.Conditions)
+		}
+	}
+	return nil
 }
 
 // eventually tries until it succeeds or time is up.
@@ -383,11 +402,14 @@ func patiently(t *testing.T, limit time.Duration, attempt func() error) {
 	tryEvery(t, 500*time.Millisecond, limit, attempt)
 }
 
+// tryEvery rests between two attempts for a tenth of the time so far, up to half a second: most start programs, and would take one of
+// two processors from what they wait for.
 func tryEvery(t *testing.T, interval, limit time.Duration, attempt func() error) {
 	t.Helper()
 	tick := time.NewTicker(interval)
 	defer tick.Stop()
-	deadline := time.Now().Add(limit)
+	begun := time.Now()
+	deadline := begun.Add(limit)
 	for {
 		err := attempt()
 		if err == nil {
@@ -396,6 +418,7 @@ func tryEvery(t *testing.T, interval, limit time.Duration, attempt func() error)
 		if time.Now().After(deadline) {
 			t.Fatalf("still not so after %v: %v", limit, err)
 		}
+		<-time.After(min(time.Since(begun)/10, 500*time.Millisecond, time.Until(deadline)))
 		<-tick.C
 	}
 }

@@ -27,8 +27,7 @@ import (
 // TestImageImport refuses a damaged archive and gives a whole one to every machine.
 func TestImageImport(t *testing.T) {
 	l := threeServers(t)
-	archive := filepath.Join(t.TempDir(), "hello.tar")
-	buildHello(t, archive)
+	archive := helloArchive(t, "imported:1") // other tests have imported hello:1
 	data, err := os.ReadFile(archive)
 	if err != nil {
 		t.Fatal(err)
@@ -45,7 +44,7 @@ func TestImageImport(t *testing.T) {
 		t.Fatal(r.talk)
 	}
 	for _, m := range []string{"cp1", "cp2", "cp3"} {
-		got := l.run(t, "ctr", "--node", m, "images", "list", "name==docker.io/library/hello:1")
+		got := l.run(t, "ctr", "--node", m, "images", "list", "name==docker.io/library/imported:1")
 		if !strings.Contains(got, "io.cri-containerd.pinned=pinned") { // kubelet would remove it when the disk is full
 			t.Errorf("%s has only\n%s", m, got)
 		}
@@ -84,8 +83,7 @@ func ociArchive(t *testing.T, docker, image string) string {
 // anew each time. Who asks for one that is nowhere reads why.
 func TestImagesAreFetched(t *testing.T) {
 	l := threeServers(t)
-	archive := filepath.Join(t.TempDir(), "hello.tar")
-	buildHello(t, archive)
+	archive := helloArchive(t, "hello:1")
 	there := publish(t, otherHello(t, archive)) // kubelet asks the registry anew for what it has pulled by another name
 	t.Cleanup(func() { l.kubectl(t, "delete", "pod", "fetched", "nowhere", "--grace-period=1") })
 	l.kubectl(t, "run", "fetched", "--image="+there)

@@ -18,13 +18,6 @@ import (
 	"kuorum/internal/host"
 )
 
-func buildHello(t *testing.T, archive string) {
-	t.Helper()
-	if out, err := exec.Command("sh", example(t, "build.sh"), archive).CombinedOutput(); err != nil {
-		t.Fatalf("cannot build the example: %v\n%s", err, out)
-	}
-}
-
 // TestHostIsUntouched compares the host's network, kernel settings and mounts
 // before, during and after a lab.
 func TestHostIsUntouched(t *testing.T) {
@@ -315,9 +308,7 @@ func TestPodNetworkOfSomebodyElse(t *testing.T) {
 	const plugin = `{"cniVersion":"1.0.0","name":"own","plugins":[{"type":"ptp","ipam":{"type":"host-local","ranges":[[{"subnet":"10.244.77.0/24"}]]}}]}`
 	l.on(t, "cp1", "sh", "-c", "echo '"+plugin+"' >/etc/cni/net.d/10-own.conflist")
 	l.kubectl(t, "wait", "--for=condition=Ready", "node/cp1", "--timeout=60s")
-	archive := filepath.Join(t.TempDir(), "hello.tar")
-	buildHello(t, archive)
-	l.run(t, "image", "import", archive)
+	l.run(t, "image", "import", helloArchive(t, "hello:1"))
 	l.kubectl(t, "run", "guest", "--image=hello:1")
 	l.kubectl(t, "wait", "--for=condition=Ready", "pod/guest", "--timeout=60s")
 	if ip := l.kubectl(t, "get", "pod", "guest", "-o", "jsonpath={.status.podIP}"); !strings.HasPrefix(ip, "10.244.77.") {

@@ -23,8 +23,7 @@ import (
 // own, since a sync for the one would save the other.
 func TestPowerCutTakesThePageCache(t *testing.T) {
 	afterShared(t)
-	imported := filepath.Join(t.TempDir(), "hello.tar")
-	buildHello(t, imported)
+	imported := helloArchive(t, "hello:1")
 	there := publish(t, otherHello(t, imported))
 	d := labsOnDisk(t)
 	l := ownLab(t, "dark", "--servers", "3", "--no-switch")
