@@ -61,10 +61,10 @@ type Node struct {
 }
 
 // ShutDown takes the node's pods out of their Services, and then ends their containers. The objects stay, and the next kubelet goes by
-// their restartPolicy. It blocks for Patience at most. Nothing that fails keeps it from the rest: the error has all of that.
+// their restartPolicy; those of Jobs have failed. It blocks for Patience at most. Nothing that fails keeps it from the rest: the error has all of that.
 func (n Node) ShutDown(ctx context.Context) error {
 	// Noted at the beginning, since the API may be stopping too.
-	pods := map[kubeapi.Key]spec{}
+	pods := map[kubeapi.Key]pod{}
 	announced := n.announce(ctx, pods)
 	return errors.Join(announced, n.terminate(ctx, pods))
 }
@@ -73,12 +73,12 @@ func (n Node) ShutDown(ctx context.Context) error {
 // for 10 s at most. After an error Services may lead to its pods still.
 func AnnounceFor(ctx context.Context, api *kubeapi.Client, node string) error {
 	n := Node{Name: node, Kubelet: api, Proxy: api, Reached: func(context.Context) error { return nil }}
-	return n.announce(ctx, map[kubeapi.Key]spec{})
+	return n.announce(ctx, map[kubeapi.Key]pod{})
 }
 
 // announce says that the node's pods are not ready, and that the node is not, and notes them in pods. It blocks until no Service leads to
 // them any more. After an error some may, until Kubernetes finds out by itself.
-func (n Node) announce(ctx context.Context, pods map[kubeapi.Key]spec) error {
+func (n Node) announce(ctx context.Context, pods map[kubeapi.Key]pod) error {
 	ctx, cancel := context.WithTimeout(ctx, announcePatience)
 	defer cancel()
 	if err := n.insist(ctx, pods); err != nil {
@@ -95,7 +95,7 @@ func (n Node) announce(ctx context.Context, pods map[kubeapi.Key]spec) error {
 }
 
 // insist is mark, more than once if need be.
-func (n Node) insist(ctx context.Context, pods map[kubeapi.Key]spec) error {
+func (n Node) insist(ctx context.Context, pods map[kubeapi.Key]pod) error {
 	for try := 1; ; try++ {
 		if err := n.Reached(ctx); err != nil {
 			return fmt.Errorf("no API server is ready: %w", err)
@@ -108,16 +108,25 @@ func (n Node) insist(ctx context.Context, pods map[kubeapi.Key]spec) error {
 
 // pod is what counts here of a Pod (v1).
 type pod struct {
-	Metadata kubeapi.Key
-	Spec     spec
-	Status   struct{ Conditions []condition }
+	Metadata struct {
+		kubeapi.Key
+		OwnerReferences []owner
+	}
+	Spec   spec
+	Status struct{ Conditions []condition }
 }
+
+func (p pod) path() string {
+	return "/api/v1/namespaces/" + p.Metadata.Namespace + "/pods/" + p.Metadata.Name
+}
+
+type owner struct{ APIVersion, Kind string }
 
 type condition struct{ Type, Status string }
 
 // mark has the node come last, and only if no pod is left: the controller-manager marks the
 // pods of a node that it has seen go silent while Ready, and of no other.
-func (n Node) mark(ctx context.Context, pods map[kubeapi.Key]spec) error {
+func (n Node) mark(ctx context.Context, pods map[kubeapi.Key]pod) error {
 	var marking errgroup.Group
 	marking.SetLimit(atOnce)
 	err := n.Kubelet.List(ctx, "/api/v1/pods?fieldSelector="+url.QueryEscape("spec.nodeName="+n.Name), func(object json.RawMessage) error {
@@ -125,11 +134,9 @@ func (n Node) mark(ctx context.Context, pods map[kubeapi.Key]spec) error {
 		if err := json.Unmarshal(object, &p); err != nil {
 			return err
 		}
-		pods[p.Metadata] = p.Spec
+		pods[p.Metadata.Key] = p
 		if slices.Contains(p.Status.Conditions, condition{"Ready", "True"}) {
-			marking.Go(func() error {
-				return n.unready(ctx, "/api/v1/namespaces/"+p.Metadata.Namespace+"/pods/"+p.Metadata.Name, "NodeShutdown")
-			})
+			marking.Go(func() error { return n.unready(ctx, p.path(), "NodeShutdown") })
 		}
 		return nil
 	})
@@ -139,10 +146,20 @@ func (n Node) mark(ctx context.Context, pods map[kubeapi.Key]spec) error {
 	return n.unready(ctx, "/api/v1/nodes/"+n.Name, "KubeletNotReady")
 }
 
-// unready sets the condition Ready of the object at path, if that is still there. Reasons and message are kubelet's own for a shutdown.
+// unready sets the condition Ready of the object at path. Reasons and message are kubelet's own for a shutdown.
 func (n Node) unready(ctx context.Context, path, reason string) error {
-	body := fmt.Sprintf(`{"status":{"conditions":[{"type":"Ready","status":"False","reason":%q,"message":"node is shutting down","lastTransitionTime":%q}]}}`,
-		reason, time.Now().UTC().Format(time.RFC3339))
+	return n.report(ctx, path, conditions(condition{"Ready", "False"}, reason))
+}
+
+// conditions is that field of a status, with one.
+func conditions(c condition, reason string) string {
+	return fmt.Sprintf(`"conditions":[{"type":%q,"status":%q,"reason":%q,"message":"node is shutting down","lastTransitionTime":%q}]`,
+		c.Type, c.Status, reason, time.Now().UTC().Format(time.RFC3339))
+}
+
+// report merges fields into the status of the object at path, if that is still there.
+func (n Node) report(ctx context.Context, path, fields string) error {
+	body := `{"status":{` + fields + `}}`
 	if err := n.Kubelet.Patch(ctx, path+"/status", kubeapi.StrategicPatch, body); !errors.Is(err, kubeapi.ErrNotFound) {
 		return err
 	}

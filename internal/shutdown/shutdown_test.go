@@ -24,6 +24,7 @@ import (
 type api struct {
 	pods    map[string]string  // their condition Ready, by name
 	specs   map[string]string  // fields of theirs in JSON, by name
+	owners  map[string]string  // the same of their owners
 	refuse  map[string][]error // the next answers to patches, by path
 	changes []change           // of the EndpointSlices
 	down    error
@@ -44,8 +45,8 @@ func (a *api) List(_ context.Context, path string, item func(json.RawMessage) er
 		return errors.New("a kubelet may not list " + path)
 	}
 	for name, ready := range a.pods {
-		const pod = `{"metadata":{"namespace":"shop","name":%q},"spec":{%s},"status":{"conditions":[{"type":"PodScheduled","status":"True"},{"type":"Ready","status":%q}]}}`
-		if err := item(fmt.Appendf(nil, pod, name, a.specs[name], ready)); err != nil {
+		const pod = `{"metadata":{"namespace":"shop","name":%q,"ownerReferences":[%s]},"spec":{%s},"status":{"conditions":[{"type":"PodScheduled","status":"True"},{"type":"Ready","status":%q}]}}`
+		if err := item(fmt.Appendf(nil, pod, name, a.owners[name], a.specs[name], ready)); err != nil {
 			return err
 		}
 	}

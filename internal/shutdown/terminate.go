@@ -9,6 +9,8 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
 	"kuorum/internal/cri"
 	"kuorum/internal/kubeapi"
 )
@@ -24,7 +26,7 @@ const (
 	// killPatience is for the runtime to kill one whose time is up.
 	killPatience = 4 * time.Second
 	// terminatePatience is all of that together.
-	terminatePatience = RequestPatience + regularGrace + criticalGrace + 2*(leastGrace+killPatience)
+	terminatePatience = 2*RequestPatience + regularGrace + criticalGrace + 2*(leastGrace+killPatience)
 )
 
 // Runtime has the node's containers; a cri.Runtime is one.
@@ -36,16 +38,36 @@ type Runtime interface {
 }
 
 // terminate ends the node's containers as kubelet ends those of a pod that is deleted: first the preStop hook, then the stop signal, sidecars
-// last, within the pod's grace period. Critical pods end after the others. One that specs has not is taken for a regular one without sidecars.
-func (n Node) terminate(ctx context.Context, specs map[kubeapi.Key]spec) error {
+// last, within the pod's grace period. Critical pods end after the others. One that pods has not is taken for a regular one without sidecars.
+func (n Node) terminate(ctx context.Context, pods map[kubeapi.Key]pod) error {
 	listing, cancel := context.WithTimeout(ctx, RequestPatience)
 	defer cancel()
 	running, err := n.Runtime.Running(listing)
 	if err != nil {
 		return err
 	}
-	first, last := order(running, specs)
-	return errors.Join(n.stopAll(ctx, first, regularGrace), n.stopAll(ctx, last, criticalGrace))
+	first, last := order(running, pods)
+	return errors.Join(n.stopAll(ctx, first, regularGrace), n.stopAll(ctx, last, criticalGrace), n.failJobs(ctx, slices.Concat(first, last), pods))
+}
+
+// failJobs says that the pods of Jobs have failed whose containers were cut short, as those count that are evicted. The next kubelet
+// would take one that has answered its signal with the code 0 for done.
+func (n Node) failJobs(ctx context.Context, ended []container, pods map[kubeapi.Key]pod) error {
+	ctx, cancel := context.WithTimeout(ctx, RequestPatience)
+	defer cancel()
+	failed := `"phase":"Failed","reason":"Terminated",` + conditions(condition{"DisruptionTarget", "True"}, "TerminationByKubelet")
+	var marking errgroup.Group
+	marking.SetLimit(atOnce)
+	for key, p := range pods {
+		worked := slices.ContainsFunc(ended, func(c container) bool { return c.pod() == key && c.turn == 0 })
+		if worked && slices.Contains(p.Metadata.OwnerReferences, owner{"batch/v1", "Job"}) {
+			marking.Go(func() error { return n.report(ctx, p.path(), failed) })
+		}
+	}
+	if err := marking.Wait(); err != nil {
+		return fmt.Errorf("a Job that was cut short may count as done: %w", err)
+	}
+	return nil
 }
 
 // spec is what counts here of a PodSpec (v1), and is not noted with its containers.
@@ -87,10 +109,10 @@ func (c container) grace(most time.Duration) time.Duration {
 }
 
 // order parts the containers into those of regular and of critical pods, and gives each its turn.
-func order(running []*cri.Container, specs map[kubeapi.Key]spec) (first, last []container) {
+func order(running []*cri.Container, pods map[kubeapi.Key]pod) (first, last []container) {
 	for _, r := range running {
 		c := container{Container: r, ended: make(chan struct{})}
-		s := specs[c.pod()]
+		s := pods[c.pod()].Spec
 		c.turn = s.turn(c.name())
 		if s.Priority >= critical {
 			last = append(last, c)

@@ -160,6 +160,24 @@ func TestTerminate(t *testing.T) {
 	}
 }
 
+func TestOnlyJobsThatWereAtWorkFail(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const job = `{"apiVersion":"batch/v1","kind":"Job"}`
+		a := &api{
+			pods:    map[string]string{"works": "False", "done": "False", "web": "False"},
+			owners:  map[string]string{"works": job, "done": job, "web": `{"apiVersion":"apps/v1","kind":"ReplicaSet"}`},
+			specs:   map[string]string{"done": `"initContainers":[{"name":"proxy","restartPolicy":"Always"}]`},
+			changes: []change{{Event: kubeapi.Event{Kind: kubeapi.Synced}}},
+		}
+		n := a.node()
+		n.Runtime = &runtime{processes: []process{{id: "works/a"}, {id: "works/b"}, {id: "done/proxy"}, {id: "web/x"}}}
+		checkEnd(t, n.ShutDown, spread, "")
+		if diff := cmp.Diff([]string{"/api/v1/nodes/w1/status", "/api/v1/namespaces/shop/pods/works/status"}, a.patched); diff != "" {
+			t.Error(diff)
+		}
+	})
+}
+
 // TestHookByHTTP has Kubernetes' own types write the hooks.
 func TestHookByHTTP(t *testing.T) {
 	const here, nowhere = "127.0.0.1", "127.0.0.9"

@@ -9,6 +9,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	components "kuorum/internal/component"
 )
 
 // tidyPod writes down how it ends. Its application needs DNS for that, and its sidecar; its hook lasts until there is a file "go".
@@ -36,10 +38,22 @@ spec:
     lifecycle: {preStop: {exec: {command: [sh, -c, 'echo hook >>order; until test -e go; do sleep 0.1; done; echo too bad >&2; exit 3']}}}
 `
 
-// TestPodsEndInOrder when their server is shut down, by the signal of their image, and run again when it is back.
+// endlessJob answers its signal with the code 0, and is given up at a disruption.
+const endlessJob = `apiVersion: batch/v1
+kind: Job
+metadata: {name: endless}
+spec:
+  podFailurePolicy: {rules: [{action: FailJob, onPodConditions: [{type: DisruptionTarget}]}]}
+  template: {spec: {nodeName: cp2, restartPolicy: Never, containers: [{name: work, image: "` + components.PauseImage + `"}]}}
+`
+
+// TestPodsEndInOrder when their server is shut down, by the signal of their image, and run again when it is back. A Job is not done by that.
 func TestPodsEndInOrder(t *testing.T) {
 	l := threeServers(t)
+	l.kubectl(t, "apply", "-f", fileOf(t, endlessJob))
+	t.Cleanup(func() { l.kubectl(t, "delete", "job", "endless") })
 	l.runShell(t, "tidy", tidyPod)
+	l.kubectl(t, "wait", "--for=jsonpath={.status.ready}=1", "job/endless", "--timeout=60s")
 	uid := l.kubectl(t, "get", "pod", "tidy", "-o", "jsonpath={.metadata.uid}")
 	notes := l.disk("cp2", "var/lib/kubelet/pods/"+uid+"/volumes/kubernetes.io~empty-dir/notes/")
 	noted := func(file, want string) error {
@@ -53,6 +67,7 @@ func TestPodsEndInOrder(t *testing.T) {
 		_ = stop.Wait() // if the test has not come so far
 		l.run(t, "lab", "start", "cp2")
 		l.kubectl(t, "wait", "--for=condition=Ready", "pod/tidy", "--timeout=60s")
+		l.kubectl(t, "wait", "--for=condition=Failed", "job/endless", "--timeout=60s")
 	})
 	eventually(t, 30*time.Second, func() error { return noted("order", "hook\n") })
 	if r := try(t, "-c", l.name, "lab", "stop", "--dry-run", "cp3"); r.code != 5 {
