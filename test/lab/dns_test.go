@@ -5,6 +5,7 @@ package lab_test
 import (
 	"context"
 	"fmt"
+	"regexp"
 	"strings"
 	"sync"
 	"testing"
@@ -109,6 +110,12 @@ func TestServicesOutliveAnotherNode(t *testing.T) {
 		return err
 	}
 	eventually(t, left, look)
+	eventually(t, left, func() error {
+		if rules := l.on(t, others(lost)[0], "nft", "list", "table", "ip", "kube-proxy"); !regexp.MustCompile(`random mod 3 map .* 8080 }`).MatchString(rules) {
+			return fmt.Errorf("kube-proxy does not lead to the three pods yet:\n%s", rules)
+		}
+		return nil
+	})
 	t.Cleanup(func() {
 		l.run(t, "lab", "start", lost)
 		l.awaitReady(t)

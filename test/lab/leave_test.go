@@ -52,6 +52,9 @@ func TestNodeRemoveAndLeave(t *testing.T) {
 
 	l.on(t, "x1", "kuorum", "leave")
 	notReady()
+	if log := l.run(t, "logs", "x1", "agent"); !strings.Contains(log, "have left their Services, and ended") { // the server would mark them too
+		t.Errorf("a node that leaves has not shut its pods down itself:\n%s", log)
+	}
 	l.awaitSpare(t, "x1")
 	l.awaitMembers(t, three)
 	l.unchanged(t, taken, before)

@@ -3,10 +3,10 @@
 package lab_test
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
@@ -20,22 +20,6 @@ func (l *lab) writeAt(t *testing.T, server, object string) bool {
 	r := l.tryOn(t, server, "kuorum", "kubectl", "--server", "https://"+addressOf(server)+":6444", "--request-timeout=4s", "create", "configmap",
 		fmt.Sprintf("%s-%d", object, time.Now().UnixNano()))
 	return r.code == 0
-}
-
-// acknowledging is writeAt for all of them at once, and returns those that have.
-func (l *lab) acknowledging(t *testing.T, object string, servers ...string) []string {
-	t.Helper()
-	have := make([]string, len(servers))
-	var all sync.WaitGroup
-	for i, server := range servers {
-		all.Go(func() {
-			if l.writeAt(t, server, object) {
-				have[i] = server
-			}
-		})
-	}
-	all.Wait()
-	return slices.DeleteFunc(have, func(server string) bool { return server == "" })
 }
 
 // parting is a network that is broken in one way.
@@ -206,8 +190,10 @@ func (l *lab) fourOfSeven(t *testing.T) {
 	l.run(t, "fault", "cut", "cp1,e1,e2,e3,e4|cp2,e5,e6,e7")
 	have := w.count()
 	eventually(t, 2*w.patience, func() error { return atLeast(w, have+10) })
-	if len(l.acknowledging(t, "minority", "cp2", "cp2", "cp2")) > 0 {
-		t.Error("cp2 reaches three voters of seven and acknowledges a write")
+	for range 3 {
+		if l.writeAt(t, "cp2", "minority") {
+			t.Error("cp2 reaches three voters of seven and acknowledges a write")
+		}
 	}
 	l.run(t, "fault", "heal", "--all")
 	l.awaitReady(t)
@@ -217,19 +203,22 @@ func (l *lab) fourOfSeven(t *testing.T) {
 // threeOfSix: of six voters, neither half acknowledges anything.
 func (l *lab) threeOfSix(t *testing.T) {
 	l.run(t, "fault", "cut", "cp1,e2,e3,e4|cp2,e5,e6,e7")
-	refused := func() error {
-		if servers := l.acknowledging(t, "even", "cp1", "cp2"); len(servers) > 0 {
-			return fmt.Errorf("%q reach three voters of six and acknowledge a write", servers)
+	eventually(t, 20*time.Second, func() error { // what was under way may still come through
+		for _, server := range []string{"cp1", "cp2"} {
+			if l.writeAt(t, server, "even") {
+				return errors.New("a write was acknowledged by " + server)
+			}
 		}
 		return nil
-	}
-	eventually(t, 20*time.Second, refused) // what was under way may still come through
+	})
 	s := l.status(t)
 	if s.Quorum.Voters != 6 || s.Quorum.Quorum != 4 {
 		t.Errorf("the status says %+v", s.Quorum)
 	}
-	if err := refused(); err != nil {
-		t.Error(err)
+	for _, server := range []string{"cp1", "cp2"} {
+		if l.writeAt(t, server, "even") {
+			t.Errorf("%s reaches three voters of six and acknowledges a write", server)
+		}
 	}
 	l.run(t, "fault", "heal", "--all")
 	l.awaitReady(t)
