@@ -40,8 +40,12 @@ func (s *Supervisor) Restart(ctx context.Context, name string, between func(cont
 }
 
 // Hold ends the process of that name as Restart does, and fails as that does. It returns once the
-// process is gone, and keeps the next one from starting until ctx ends.
+// process is gone, and keeps the next one from starting until ctx ends. One that is held already stays away until all have let it go.
 func (s *Supervisor) Hold(ctx context.Context, name string) error {
+	if u := s.unit(name); u != nil && s.holdToo(u) {
+		context.AfterFunc(ctx, func() { s.letGo(u) })
+		return s.finish(ctx, u)
+	}
 	ended := make(chan error, 2)
 	go func() {
 		ended <- s.Restart(ctx, name, func(ctx context.Context) error {
@@ -85,16 +89,39 @@ func (s *Supervisor) hold(u *unit) (*child, error) {
 	case u.state.Outdated || u.state.Phase == PhaseStopping:
 		return nil, errors.New("it is being replaced or stopped")
 	}
-	u.held = make(chan struct{})
+	u.held, u.holders = make(chan struct{}), 1
 	u.child.asked.Store(true)
 	return u.child, nil
+}
+
+// holdToo adds to those who hold the unit back, and is false if there are none.
+func (s *Supervisor) holdToo(u *unit) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if u.held == nil {
+		return false
+	}
+	u.holders++
+	return true
+}
+
+// finish ends a process that another has asked to, who may give that up.
+func (s *Supervisor) finish(ctx context.Context, u *unit) error {
+	c, _ := s.running(u)
+	if c == nil || c.ended() {
+		return nil
+	}
+	_, err := s.end(ctx, c, u.Name, u.StopTimeout)
+	return err
 }
 
 func (s *Supervisor) letGo(u *unit) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	close(u.held)
-	u.held = nil
+	if u.holders--; u.holders == 0 {
+		close(u.held)
+		u.held = nil
+	}
 }
 
 // awaitHold blocks while Restart holds the unit back. It returns false when ctx is

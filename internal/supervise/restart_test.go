@@ -203,13 +203,30 @@ func TestHold(t *testing.T) {
 		if st := s.States()[0]; st.PID != 0 {
 			t.Errorf("meanwhile it is %+v", st)
 		}
-		if err := s.Hold(held, "a"); err == nil {
-			t.Error("it is held twice")
+		longer, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		if err := s.Hold(longer, "a"); err != nil {
+			t.Error(err)
 		}
 		letGo()
-		synctest.Wait()
-		if diff := cmp.Diff([]time.Duration{0, time.Minute}, f.startTimes()); diff != "" {
+		pass(time.Hour)
+		if diff := cmp.Diff([]time.Duration{0, 2 * time.Minute}, f.startTimes()); diff != "" {
 			t.Error(diff)
+		}
+	})
+}
+
+// TestHoldWhileItEnds returns when it has, also if who came first has given up.
+func TestHoldWhileItEnds(t *testing.T) {
+	inBubble(t, &fakeSystem{stubborn: true}, []Process{{Name: "a"}}, func(t *testing.T, s *Supervisor) {
+		hasty, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		go func() { _ = s.Hold(hasty, "a") }()
+		synctest.Wait()
+		err := s.Hold(t.Context(), "a")
+		synctest.Wait()
+		if st := s.States()[0]; err != nil || st.PID != 0 {
+			t.Errorf("it is %+v: %v", st, err)
 		}
 	})
 }

@@ -148,8 +148,9 @@ type unit struct {
 	child  *child // nil when nothing runs
 	loaded string // Reload.Digest of what the child has read
 
-	fresh chan struct{} // one waits there when Reload.Digest has changed
-	held  chan struct{} // not nil while Restart keeps it from starting; closed then
+	fresh   chan struct{} // one waits there when Reload.Digest has changed
+	held    chan struct{} // not nil while Restart keeps it from starting; closed then
+	holders int           // how many do
 
 	recording sync.Mutex // of the record on disk: a start and a reload both read and write it
 }
