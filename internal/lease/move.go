@@ -89,6 +89,9 @@ func unfit(reports []cluster.NodeReport, node, program string) string {
 		}
 		return node + " does not answer: " + why
 	}
+	if reports[i].Status.Stopping {
+		return node + " is being shut down"
+	}
 	for _, c := range reports[i].Status.Components {
 		if c.Name != program {
 			continue

@@ -47,6 +47,7 @@ func TestHeir(t *testing.T) {
 		"nobody leads":                       {want: "cp1"},
 		"the first is off":                   {leader: "cp2", change: func(r []cluster.NodeReport) { off(&r[0]) }, want: "cp3"},
 		"the first is starting":              {leader: "cp2", change: func(r []cluster.NodeReport) { starting(&r[0]) }, want: "cp3"},
+		"the first is being shut down":       {leader: "cp2", change: func(r []cluster.NodeReport) { r[0].Status.Stopping = true }, want: "cp3"},
 		"all others are not ready":           {leader: "cp2", change: func(r []cluster.NodeReport) { off(&r[0]); starting(&r[2]) }, code: cluster.ExitRefused, says: "cp1 does not answer: the machine is off; kube-scheduler of cp3 is starting"},
 		"a wish":                             {leader: "cp1", to: "cp3", want: "cp3"},
 		"a wish for the leader":              {leader: "cp1", to: "cp1", want: "cp1"},

@@ -323,7 +323,7 @@ func (a *Agent) yieldVIP(ctx context.Context) {
 // takes it.
 func (a *Agent) passVIP(ctx context.Context, balancer endpoint.Control, servers []cluster.NodeReport) {
 	for _, r := range servers {
-		if r.Name == a.machine.Node.Name || r.Status == nil || r.Status.VIP == nil || r.Status.VIP.State != cluster.VIPBackup || r.Status.VIP.Impaired {
+		if r.Name == a.machine.Node.Name || r.Status == nil || r.Status.Stopping || r.Status.VIP == nil || r.Status.VIP.State != cluster.VIPBackup || r.Status.VIP.Impaired {
 			continue
 		}
 		err := a.moveVIP(ctx, balancer, r.Name)

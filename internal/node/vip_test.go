@@ -121,7 +121,8 @@ func TestPassVIP(t *testing.T) {
 				}
 				reports = append(reports, r)
 			}
-			a.passVIP(t.Context(), v.control("w1"), append(reports, cluster.NodeReport{Name: "cp2", Status: &cluster.NodeStatus{}}))
+			a.passVIP(t.Context(), v.control("w1"), append(reports,
+				cluster.NodeReport{Name: "cp2", Status: &cluster.NodeStatus{}}, cluster.NodeReport{Name: "cp2", Status: &cluster.NodeStatus{VIP: &backup, Stopping: true}}))
 			if diff := cmp.Diff(tc.want, asked); diff != "" {
 				t.Errorf("asked (-want +got):\n%s", diff)
 			}
