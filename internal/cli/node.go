@@ -44,7 +44,10 @@ func (a *app) nodeRemove() *cobra.Command {
 		Short: "Take a node out of the cluster, dead or alive",
 		Long: `Takes a node out of etcd's member list, of cluster.yaml and of Kubernetes. A node that
 lives takes its pods out of their Services and ends them first; then it stops its components and puts
-its state away. A dead one must not come back with its old data: join it anew.`,
+its state away. A dead one must not come back with its old data: join it anew.
+
+The pods of Deployments are made anew on other nodes at once. All others are left to Kubernetes, which
+deletes them within a minute. No PodDisruptionBudget is heeded: for that, "kubectl drain" it first.`,
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: a.completeNodes,
 		RunE: func(cmd *cobra.Command, args []string) error {

@@ -117,6 +117,11 @@ func (c *Client) Delete(ctx context.Context, path string) error {
 	return c.call(ctx, request{method: http.MethodDelete, path: path}, nil)
 }
 
+// DeleteUID is Delete for one very object. It fails with ErrConflict if another has its name by now.
+func (c *Client) DeleteUID(ctx context.Context, path, uid string) error {
+	return c.call(ctx, request{http.MethodDelete, path, JSON, fmt.Sprintf(`{"preconditions":{"uid":%q}}`, uid)}, nil)
+}
+
 // Upgrade asks for what is at path as if to change the protocol, as `kubectl exec`
 // does. For that an API server makes a connection of its own with who has what is
 // below a path with /proxy/, always a new one. It fails only if there is no answer: what

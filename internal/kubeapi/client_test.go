@@ -120,6 +120,7 @@ func TestRequests(t *testing.T) {
 		client.Patch(ctx, "/api/v1/things/one", MergePatch, `{"b":1}`),
 		client.Update(ctx, "/api/v1/things/one", `{"c":1}`),
 		client.Delete(ctx, "/api/v1/things/one?gracePeriodSeconds=0"),
+		client.DeleteUID(ctx, "/api/v1/things/one", "u"),
 	)
 	if err != nil {
 		t.Fatal(err)
@@ -132,6 +133,7 @@ func TestRequests(t *testing.T) {
 		`PATCH|/api/v1/things/one|application/merge-patch+json|{"b":1}`,
 		`PUT|/api/v1/things/one|application/json|{"c":1}`,
 		"DELETE|/api/v1/things/one?gracePeriodSeconds=0||",
+		`DELETE|/api/v1/things/one|application/json|{"preconditions":{"uid":"u"}}`,
 	}
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Errorf("requests (-want +got):\n%s", diff)

@@ -375,9 +375,13 @@ func Reread(config *tls.Config, certificate, key string) {
 // clientURL is where a node's member answers clients.
 func clientURL(n cluster.Node) string { return component.ClientURL(n) }
 
-// ReportLeft tells another server that the components of a removed one have
-// stopped, so that its member can go.
+// ReportLeft tells another server that the components of a removed node have
+// stopped, so that its member and its object in Kubernetes can go.
 func ReportLeft(ctx context.Context, agents *agent.Client, servers []cluster.Node, self string) error {
 	others := agent.Servers{Client: agents, Nodes: servers, But: self, Patience: checkPatience}
-	return others.Call(ctx, LeftPath, LeftReport{Name: self}, nil)
+	err := others.Call(ctx, LeftPath, LeftReport{Name: self}, nil)
+	if p, ok := errors.AsType[*cluster.Problem](err); ok && p.ExitCode() == cluster.ExitUsage {
+		return nil // another has its name by now, or nobody but this node knows of a removal
+	}
+	return err
 }

@@ -77,6 +77,23 @@ func TestObjectIsRemovedLater(t *testing.T) {
 	}
 }
 
+// TestNodeLeavesLate: its kubelet may have registered it again. The object of one that has joined by its name is not touched.
+func TestNodeLeavesLate(t *testing.T) {
+	t.Parallel()
+	w, l := struck(t)
+	must(t, w.service.finishLeave(within(t), l))
+	must(t, w.service.Left(within(t), LeftReport{Name: "cp2"}))
+	remove := w.service.DeleteNode
+	w.service.DeleteNode = func(context.Context, string) error { return errors.New("the API is away") }
+	must(t, w.service.Left(within(t), LeftReport{Name: "cp2"}))
+	w.service.DeleteNode = remove
+	must(t, w.service.sweepLeaves(within(t), time.Now().Add(time.Hour)))
+	w.workerJoins(t, "cp2", "198.18.0.112")
+	if err := w.service.Left(within(t), LeftReport{Name: "cp2"}); err == nil || !slices.Equal(w.deleted, []string{"cp2", "cp2", "cp2"}) {
+		t.Errorf("deleted %q: %v", w.deleted, err)
+	}
+}
+
 // TestObjectOfJoinIsRemovedLater: the kubelet of a node whose join failed may have registered.
 func TestObjectOfJoinIsRemovedLater(t *testing.T) {
 	t.Parallel()

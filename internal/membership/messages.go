@@ -22,7 +22,7 @@ const (
 	WithdrawPath  = "/v1/withdraw"      // POST; this node is about to be removed, and leaves its pods' Services and the virtual routers; as a server, itself or an administrator
 	RemovePath    = "/v1/nodes/remove"  // POST Removal, answers Removed; GET with Removal.Query: what that would do; as a server or an administrator
 	TokensPath    = "/v1/tokens"        // GET, answers []Token; POST TokenOrder, answers NewToken; as a server or an administrator
-	LeftPath      = "/v1/left"          // POST LeftReport: the components of a removed server have stopped, but for etcd; as that server
+	LeftPath      = "/v1/left"          // POST LeftReport: the components of a removed node have stopped, but for etcd; as that node
 	RenewPath     = "/v1/renew"         // POST Renewal, answers an Admission without secrets; as that node
 	RejoinPath    = "/v1/rejoin"        // POST RejoinRequest, answers a component.InitialCluster; as that node
 	MayRejoinPath = "/v1/rejoin/may"    // POST RejoinRequest: refuses as RejoinPath would, and changes nothing; as that node
@@ -113,7 +113,7 @@ func RemovalOf(q url.Values) Removal {
 	return Removal{Name: q.Get("name"), Force: q.Get("force") == "true", Dry: true}
 }
 
-// LeftReport is said by a server that was removed, and had a member.
+// LeftReport is said by a node that was removed.
 type LeftReport struct {
 	Name string `json:"name"`
 }

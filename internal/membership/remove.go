@@ -184,15 +184,15 @@ func (s *Service) awaitLeft(ctx context.Context, l leave) {
 	}
 }
 
-// Left removes the member of a server that was struck off the list and has
-// stopped whatever needs it.
+// Left removes the member of a node that was struck off the list and has
+// stopped whatever needs it; if its removal is over, the object that it may have in Kubernetes again.
 func (s *Service) Left(ctx context.Context, r LeftReport) error {
 	l, err := s.leave(ctx, r.Name)
 	if err != nil {
 		return err
 	}
 	if l.Node.Name == "" {
-		return &cluster.Problem{What: r.Name + " is not being removed", Exit: cluster.ExitUsage}
+		return s.leftLate(ctx, r.Name)
 	}
 	return s.removeMembers(ctx, l.Node, l.Members)
 }

@@ -130,6 +130,36 @@ func (s *Service) deleteNode(ctx context.Context, name string, role cluster.Role
 	return s.DeleteNode(ctx, name)
 }
 
+// latePatience ends before that of a node that has left: one with a member would stay without an answer.
+const latePatience = 8 * time.Second
+
+// leftLate is Left of a node whose removal is over. A kubelet that has started since has registered it again, so the removal is noted
+// anew: the sweep finishes it if need be, and so does a join by that name, which would take the object over.
+func (s *Service) leftLate(ctx context.Context, name string) error {
+	spec, err := s.Register.Spec(ctx)
+	if err != nil {
+		return err
+	}
+	if _, listed := spec.Node(name); listed {
+		return &cluster.Problem{What: name + " is not being removed", Exit: cluster.ExitUsage}
+	}
+	l := leave{Node: cluster.Node{Name: name, Role: cluster.RoleWorker}, At: time.Now().UTC()} // whatever it was, it has no member
+	note, err := encode(l)
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, latePatience)
+	defer cancel()
+	noted, err := s.Etcd.Commit(ctx, "note that "+name+" has left", etcd.Change{Key: leavePrefix + name, Value: note})
+	if noted {
+		err = s.finishLeave(ctx, l)
+	}
+	if err != nil {
+		s.Log.Warn("a removed node may be listed in kubernetes still", "node", name, "error", err)
+	}
+	return nil
+}
+
 // before is the spec without what a join changed in it.
 func before(spec *cluster.Spec, j join) (*cluster.Spec, error) {
 	if j.Replaces != nil {

@@ -302,7 +302,7 @@ func (a *Agent) Run(ctx context.Context) error {
 	a.options.Log.Info("stopping the node's components")
 	stopping, done := context.WithTimeout(context.WithoutCancel(ctx), time.Minute)
 	defer done()
-	a.tables.Load().Bypass(stopping) // pods outlive the balancer, and may have leases to give up
+	a.tables.Load().Bypass(stopping) // pods that are left outlive the balancer, and may have leases to give up
 	if end != nil && !a.etcdFollows(stopping) {
 		a.supervisor.SetStopTimeout("kube-apiserver", hopelessStop)
 	}
@@ -316,22 +316,6 @@ func (a *Agent) Run(ctx context.Context) error {
 		return err
 	}
 	return end
-}
-
-// depart ends what a removed node has to do with others, and its pods. It is false while those may need the
-// vote of its etcd member: the node stays then, until it is ordered to go in spite.
-func (a *Agent) depart(ctx context.Context) bool {
-	a.dropVIP(ctx)
-	if a.member != nil && !a.partInPeace(ctx) && !a.ordered.Load() {
-		a.options.Log.Warn("this node has been removed, and stays until its etcd member is off the list")
-		return false
-	}
-	if a.machine.Node.Role.RunsPods() {
-		if err := a.endPods(ctx); err != nil {
-			a.options.Log.Warn("pods of this node may run on until the machine starts again", "error", err)
-		}
-	}
-	return true
 }
 
 // work is what a node does that is where it should be.

@@ -13,7 +13,6 @@ import (
 	"kuorum/internal/agent"
 	"kuorum/internal/cluster"
 	"kuorum/internal/component"
-	"kuorum/internal/kubeapi"
 	"kuorum/internal/membership"
 	"kuorum/internal/pki"
 	"kuorum/internal/relocation"
@@ -73,7 +72,7 @@ func (s *server) memberAPI(mux *http.ServeMux) {
 	mux.HandleFunc("POST "+membership.LeftPath, serve(func(r *http.Request, in membership.LeftReport) (nothing, error) {
 		// Its name may have another role by now. Only the members that it had are removed.
 		if caller, _, _ := pki.Peer(r.TLS); in.Name == "" || pki.AgentNode(caller) != in.Name {
-			return nothing{}, &cluster.Problem{What: "a server speaks of its own removal only", Exit: cluster.ExitRefused}
+			return nothing{}, &cluster.Problem{What: "a node speaks of its own removal only", Exit: cluster.ExitRefused}
 		}
 		return nothing{}, s.members.Left(r.Context(), in)
 	}))
@@ -336,18 +335,6 @@ func (a *Agent) seed(ctx context.Context) {
 	})
 }
 
-// deleteNode removes a node's object from Kubernetes.
-func (c apiClient) deleteNode(ctx context.Context, name string) error {
-	err := c.Delete(ctx, nodesPath+name)
-	if err == nil || errors.Is(err, kubeapi.ErrNotFound) {
-		return nil
-	}
-	return &cluster.Problem{
-		What: name + " is removed, but its object in Kubernetes is still there", Err: err,
-		Do: "kuorum kubectl delete node " + name,
-	}
-}
-
 // newMembership is the part of a server's agent that lets others join.
 func newMembership(m component.Machine, options Options, s *server, agents *agent.Client) *membership.Service {
 	register := membership.NewRegister(s.etcd)
@@ -357,13 +344,7 @@ func newMembership(m component.Machine, options Options, s *server, agents *agen
 	return &membership.Service{
 		Self: m.Node.Name, Register: register, Etcd: s.etcd, Apart: s.apart, External: s.external != nil, Agents: agents,
 		Dir: component.EtcDir, Log: options.Log,
-		DeleteNode: func(ctx context.Context, name string) error {
-			// Kubernetes misses no node that it does not know: the pods of a dead one would be ready until they are collected.
-			if err := shutdown.AnnounceFor(ctx, s.api.Client, name); err != nil {
-				options.Log.Warn("the pods of a removed node may get clients for another minute", "node", name, "reason", err)
-			}
-			return s.api.deleteNode(ctx, name)
-		},
+		DeleteNode: shutdown.Removal{API: s.api.Client, Log: options.Log}.DeleteNode,
 	}
 }
 
@@ -382,13 +363,19 @@ func (a *Agent) partInPeace(ctx context.Context) (parted bool) {
 	defer cancel()
 	a.retry(limited, "be taken off etcd's list", func(ctx context.Context) error {
 		err := membership.ReportLeft(ctx, a.agents, a.spec.Load().Servers(), a.machine.Node.Name)
-		if p, ok := errors.AsType[*cluster.Problem](err); ok && p.ExitCode() == cluster.ExitUsage {
-			err = nil // it is off the list, or nobody but this node knows of a removal
-		}
 		parted = err == nil
 		return err
 	})
 	return parted
+}
+
+// sayLeft is for a node without an etcd member whose kubelet has ended: that may have registered it again before the agent heard of its removal.
+func (a *Agent) sayLeft(ctx context.Context) {
+	limited, cancel := context.WithTimeout(ctx, a.patience)
+	defer cancel()
+	if err := membership.ReportLeft(limited, a.agents, a.spec.Load().Servers(), a.machine.Node.Name); err != nil {
+		a.options.Log.Warn("this node may be listed in kubernetes still", "reason", err, "command", "kubectl delete node "+a.machine.Node.Name)
+	}
 }
 
 // partingPatience is for others who start again just then. Where they are gone for good, and this node was ordered to leave

@@ -89,19 +89,9 @@ func TestPatch(t *testing.T) {
 	if err := c.labelServer(t.Context(), "cp1"); err != nil || got.URL.Path != "/api/v1/nodes/cp1" || !json.Valid([]byte(roleLabel)) {
 		t.Errorf("got %s, %v", got.URL, err)
 	}
-	if err := c.deleteNode(t.Context(), "cp1"); err != nil || got.Method != http.MethodDelete || got.URL.Path != "/api/v1/nodes/cp1" {
-		t.Errorf("got %s %s, %v", got.Method, got.URL, err)
-	}
-	code = http.StatusNotFound
-	if err := c.deleteNode(t.Context(), "cp1"); err != nil {
-		t.Errorf("one that is gone already: %v", err)
-	}
 	code = http.StatusForbidden
 	if err := c.apply(t.Context(), o); err == nil || !strings.Contains(err.Error(), "403 Forbidden") || !strings.Contains(err.Error(), "because") {
 		t.Errorf("a refusal: %v", err)
-	}
-	if _, ok := errors.AsType[*cluster.Problem](c.deleteNode(t.Context(), "cp1")); !ok {
-		t.Error("a node that cannot be deleted is no problem")
 	}
 	server.Close()
 	if err := c.apply(t.Context(), o); err == nil {

@@ -118,6 +118,26 @@ func writeOutdated(started, wanted []component.Component) (err error) {
 	return err
 }
 
+// depart ends what a removed node has to do with others, and its pods. It is false while those may need the
+// vote of its etcd member: the node stays then, until it is ordered to go in spite.
+func (a *Agent) depart(ctx context.Context) bool {
+	a.dropVIP(ctx)
+	if a.member != nil && !a.partInPeace(ctx) && !a.ordered.Load() {
+		a.options.Log.Warn("this node has been removed, and stays until its etcd member is off the list")
+		return false
+	}
+	if !a.machine.Node.Role.RunsPods() {
+		return true
+	}
+	if err := a.endPods(ctx); err != nil {
+		a.options.Log.Warn("pods of this node may run on until the machine starts again", "error", err)
+	}
+	if a.member == nil && !a.ordered.Load() {
+		a.sayLeft(ctx)
+	}
+	return true
+}
+
 // putAway makes this machine none of the cluster's any more. Nothing of the node may run.
 func (a *Agent) putAway(ctx context.Context) error {
 	a.options.Log.Warn("the cluster has removed this node: its state is put away", "in", component.VarDir+"/left")

@@ -1,4 +1,5 @@
 // Package shutdown tells Kubernetes that a node is about to stop, so that Services lead past its pods (ADR 0061), and then ends these in order (ADR 0064).
+// It also takes a node that was removed out of Kubernetes (ADR 0065).
 //
 // Kubernetes would find out by itself after its grace period, and lead clients to the pods until then. kubelet's own
 // graceful node shutdown (KEP-2000) hears of a stop from systemd-logind only.
@@ -31,9 +32,10 @@ const (
 	// spread is for each node's kube-proxy to follow the EndpointSlices, and for requests under way. Nothing tells when all have.
 	spread = time.Second
 	// tries are for connections that end with an API server; who is refused stays so.
-	tries    = 3
-	tryAgain = 250 * time.Millisecond
-	atOnce   = 4 // pods that are marked
+	tries     = 3
+	tryAgain  = 250 * time.Millisecond
+	atOnce    = 4 // pods that are marked, or deleted
+	nodesPath = "/api/v1/nodes/"
 	// slicesPath has those that follow the pods. What others write into theirs would be waited for in vain.
 	slicesPath = "/apis/discovery.k8s.io/v1/endpointslices?labelSelector=endpointslice.kubernetes.io%2Fmanaged-by%3Dendpointslice-controller.k8s.io"
 )
@@ -67,13 +69,6 @@ func (n Node) ShutDown(ctx context.Context) error {
 	pods := map[kubeapi.Key]pod{}
 	announced := n.announce(ctx, pods)
 	return errors.Join(announced, n.terminate(ctx, pods))
-}
-
-// AnnounceFor is the first half of ShutDown, for a node that may be dead, by a client with the rights of its kubelet and kube-proxy. It blocks
-// for 10 s at most. After an error Services may lead to its pods still.
-func AnnounceFor(ctx context.Context, api *kubeapi.Client, node string) error {
-	n := Node{Name: node, Kubelet: api, Proxy: api, Reached: func(context.Context) error { return nil }}
-	return n.announce(ctx, map[kubeapi.Key]pod{})
 }
 
 // announce says that the node's pods are not ready, and that the node is not, and notes them in pods. It blocks until no Service leads to
@@ -110,6 +105,7 @@ func (n Node) insist(ctx context.Context, pods map[kubeapi.Key]pod) error {
 type pod struct {
 	Metadata struct {
 		kubeapi.Key
+		UID             string
 		OwnerReferences []owner
 	}
 	Spec   spec
@@ -143,7 +139,7 @@ func (n Node) mark(ctx context.Context, pods map[kubeapi.Key]pod) error {
 	if err := errors.Join(err, marking.Wait()); err != nil {
 		return err
 	}
-	return n.unready(ctx, "/api/v1/nodes/"+n.Name, "KubeletNotReady")
+	return n.unready(ctx, nodesPath+n.Name, "KubeletNotReady")
 }
 
 // unready sets the condition Ready of the object at path. Reasons and message are kubelet's own for a shutdown.

@@ -45,7 +45,7 @@ func (a *api) List(_ context.Context, path string, item func(json.RawMessage) er
 		return errors.New("a kubelet may not list " + path)
 	}
 	for name, ready := range a.pods {
-		const pod = `{"metadata":{"namespace":"shop","name":%q,"ownerReferences":[%s]},"spec":{%s},"status":{"conditions":[{"type":"PodScheduled","status":"True"},{"type":"Ready","status":%q}]}}`
+		const pod = `{"metadata":{"namespace":"shop","name":%q,"uid":%[1]q,"ownerReferences":[%s]},"spec":{%s},"status":{"conditions":[{"type":"PodScheduled","status":"True"},{"type":"Ready","status":%q}]}}`
 		if err := item(fmt.Appendf(nil, pod, name, a.owners[name], a.specs[name], ready)); err != nil {
 			return err
 		}
