@@ -139,6 +139,10 @@ func componentScenes() []scene {
 	}
 	return []scene{
 		{name: "kubelet not ready", workers: 1, change: down("w1", phaseStarting, "kubelet"), state: cluster.StateDegraded, want: []string{"critical component-down w1"}},
+		{name: "a node that withdraws has not failed", workers: 1, change: func(w *world) {
+			w.phase("w1", "waiting", "kubelet", "endpoint")
+			w.node("w1").PodsAway = true
+		}, state: cluster.StateDegraded, want: []string{"warning node-stopping w1"}},
 		{name: "containerd takes kubelet with it", change: func(w *world) {
 			w.phase("cp1", phaseStarting, "containerd")
 			w.phase("cp1", phaseBackoff, "kubelet")

@@ -5,6 +5,7 @@ package advise
 const (
 	codeNoQuorum            = "no-quorum"
 	codeNodeUnreachable     = "node-unreachable"
+	codeNodeStopping        = "node-stopping"
 	codeLabFault            = "lab-fault"
 	codeAddressLost         = "address-lost"
 	codeComponentDown       = "component-down"

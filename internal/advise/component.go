@@ -159,6 +159,9 @@ func exits(c cluster.ComponentStatus) []string {
 // blocked tells whether another finding is the reason for a component that is
 // not ready.
 func (v *view) blocked(r cluster.NodeReport, c cluster.ComponentStatus) bool {
+	if r.Status.PodsAway && (c.Name == kubelet || c.Name == endpoint) {
+		return true
+	}
 	if c.Name == etcd {
 		return v.etcdBlocked(r, c)
 	}

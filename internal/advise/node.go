@@ -71,6 +71,21 @@ func (v *view) revive(start string, nodes ...string) string {
 	return strings.Join(commands, "; ")
 }
 
+// withdrawn is the nodes whose kubelet is away by an order, and has not failed.
+func (v *view) withdrawn() []cluster.Finding {
+	var all []cluster.Finding
+	for _, r := range v.answering() {
+		if r.Status.PodsAway {
+			all = append(all, cluster.Finding{
+				Code: codeNodeStopping, Severity: cluster.SeverityWarning, Node: r.Name,
+				What: r.Name + " ends its pods, and starts no others", Why: "somebody has ordered its shutdown or its removal",
+				Do: "nothing; if it stays for three minutes: kuorum logs " + r.Name + " agent",
+			})
+		}
+	}
+	return all
+}
+
 // labFaults are easily forgotten, and explain the other findings as a rule.
 func (v *view) labFaults() []cluster.Finding {
 	var all []cluster.Finding

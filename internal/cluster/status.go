@@ -41,6 +41,8 @@ type NodeStatus struct {
 	Rebuilding bool `json:"rebuilding,omitempty"`
 	// Stopping tells that the node is being shut down. Its member of etcd votes until its pods have ended, which may take a minute.
 	Stopping bool `json:"stopping,omitempty"`
+	// PodsAway tells that its pods end or have ended, and that its kubelet is kept away: the node is about to stop, or to be removed.
+	PodsAway bool `json:"podsAway,omitempty"`
 	// Lost is the address that the node has in cluster.yaml and not on its
 	// machine, which has Addresses. Nothing of the node is started then.
 	Lost      string   `json:"lost,omitempty"`

@@ -67,7 +67,8 @@ type Agent struct {
 	refused    bool                // some did not take their files as the agent began
 
 	adopting, renewing sync.Mutex
-	withdrawing        sync.Mutex
+	withdrawing        sync.Mutex                   // no order runs the pods' hooks beside another
+	podsAway           atomic.Int32                 // by how many orders
 	rebuilding         sync.Mutex                   // held while its member is being replaced
 	spec               atomic.Pointer[cluster.Spec] // as the cluster has it
 	stale              atomic.Pointer[[]string]     // components that run as an earlier cluster.yaml had them
@@ -278,8 +279,7 @@ func (a *Agent) Run(ctx context.Context) error {
 		case <-inner.Done():
 		case <-a.options.Stop:
 			stopped = true
-			a.shutDownPods(inner)
-			a.yieldLeads(inner)
+			a.shutDown(inner)
 		case <-a.removed:
 		case initial := <-a.startOver:
 			end = startOverError(initial)

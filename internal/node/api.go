@@ -39,6 +39,7 @@ func (a *Agent) serveAPI(ctx context.Context) error {
 	}
 	if a.machine.Node.Role.RunsPods() {
 		mux.Handle("POST "+membership.WithdrawPath, membersOnly(a.withdraw(ctx, awayFor, a.stays)))
+		mux.Handle("POST "+shutdown.Path, membersOnly(a.prepareStop(ctx, shutdown.PathPatience)))
 	}
 	var addresses []string
 	for _, address := range append([]string{"127.0.0.1"}, a.place.addresses...) {
@@ -272,7 +273,7 @@ func (a *Agent) withdraw(ctx context.Context, away time.Duration, stays func(con
 		if err := a.mayMoveLeads(r); err != nil {
 			return nothing{}, err
 		}
-		a.withdrawing.Lock() // an order that is repeated must not run the pods' hooks beside the first
+		a.withdrawing.Lock()
 		defer a.withdrawing.Unlock()
 		withdrawn, balancerBack := context.WithCancel(ctx)
 		inDoubt, kubeletBack := context.WithCancel(ctx)
@@ -288,7 +289,6 @@ func (a *Agent) withdraw(ctx context.Context, away time.Duration, stays func(con
 			a.yieldVIP(limited)
 			a.yieldLeases(limited)
 		}
-		context.AfterFunc(withdrawn, a.tables.Load().Bypass(ctx))
 		return nothing{}, a.supervisor.Hold(withdrawn, "endpoint")
 	})
 }
@@ -302,13 +302,39 @@ func (a *Agent) stays(ctx context.Context) error {
 	return err
 }
 
+// prepareStop answers shutdown.Path until ctx ends, which is when the agent does. If no stop has followed within that time the pods come back.
+func (a *Agent) prepareStop(ctx context.Context, within time.Duration) http.HandlerFunc {
+	return serve(func(r *http.Request, _ nothing) (nothing, error) {
+		if err := a.mayMoveLeads(r); err != nil {
+			return nothing{}, err
+		}
+		a.withdrawing.Lock()
+		defer a.withdrawing.Unlock()
+		away, back := context.WithCancel(ctx)
+		a.shutDownPods(away)
+		time.AfterFunc(within, back)
+		return nothing{}, nil
+	})
+}
+
+// shutDown is what comes before the components of a node stop in order.
+func (a *Agent) shutDown(ctx context.Context) {
+	a.withdrawing.Lock()
+	a.shutDownPods(ctx)
+	a.withdrawing.Unlock() // a withdrawal that waits has the balancer to end before this agent does
+	a.yieldLeads(ctx)
+}
+
 // shutDownPods has Services lead past this node's pods, and ends them while they have DNS and the API. Its kubelet stays away until ctx ends. It comes
-// before leads are handed over: a new controller-manager takes seconds to begin.
+// before leads are handed over: a new controller-manager takes seconds to begin. The caller holds withdrawing.
 func (a *Agent) shutDownPods(ctx context.Context) {
 	if !a.machine.Node.Role.RunsPods() || !a.joined() { // else the machine whose name this one takes may live still
 		return
 	}
-	await(ctx, time.Second, func() bool { pid, _ := a.supervisor.Runs("kubelet"); return pid != 0 }) // a new agent has not adopted it yet
+	if a.podsAway.Add(1) == 1 { // a new agent has not adopted it yet
+		await(ctx, time.Second, func() bool { pid, _ := a.supervisor.Runs("kubelet"); return pid != 0 })
+	}
+	context.AfterFunc(ctx, func() { a.podsAway.Add(-1) })
 	if err := a.supervisor.Hold(ctx, "kubelet"); err != nil {
 		a.options.Log.Info("kubelet may come back, and start its pods again", "reason", err)
 	}

@@ -338,6 +338,7 @@ func (patient) SetReadDeadline(time.Time) error { return nil }
 
 // TestWithdraw: the balancer of a server that is about to be removed has ended when that is
 // answered. It stays away until the agent ends, and comes back if the server is not removed. Its kubelet waits until that is certain.
+// One that was to stop, and does not, gets its kubelet back too.
 func TestWithdraw(t *testing.T) {
 	v := newVillage(t)
 	a := v.agents["cp2"]
@@ -389,7 +390,7 @@ func TestWithdraw(t *testing.T) {
 			return ctx.Err()
 		}
 	}
-	ask := func(caller string, away time.Duration) int {
+	ask := func(caller string, order http.HandlerFunc) int {
 		etc := v.agents[caller].etc
 		pair, err := tls.LoadX509KeyPair(filepath.Join(etc, "pki", "agent.crt"), filepath.Join(etc, "pki", "agent.key"))
 		if err != nil {
@@ -398,14 +399,14 @@ func TestWithdraw(t *testing.T) {
 		r := httptest.NewRequestWithContext(t.Context(), http.MethodPost, membership.WithdrawPath, strings.NewReader("{}"))
 		r.TLS = &tls.ConnectionState{VerifiedChains: [][]*x509.Certificate{{pair.Leaf}}}
 		w := patient{httptest.NewRecorder()}
-		a.withdraw(v.life, away, stays)(w, r)
+		order(w, r)
 		return w.Code
 	}
 	first, kubelet := next("endpoint", 0), next("kubelet", 0)
-	if code := ask("w1", time.Hour); code == http.StatusOK || !lives(first) {
+	if code := ask("w1", a.withdraw(v.life, time.Hour, stays)); code == http.StatusOK || !lives(first) {
 		t.Errorf("a worker has the balancer of a server end: %d", code)
 	}
-	if code := ask("cp1", time.Millisecond); code != http.StatusOK || lives(first) {
+	if code := ask("cp1", a.withdraw(v.life, time.Millisecond, stays)); code != http.StatusOK || lives(first) {
 		t.Errorf("answered with %d, and the balancer runs: %v", code, lives(first))
 	}
 	second := next("endpoint", first)
@@ -415,8 +416,15 @@ func TestWithdraw(t *testing.T) {
 		t.Errorf("the kubelet of a node that may have been removed runs: %d", pid)
 	}
 	verdicts <- nil
+	kubelet = next("kubelet", kubelet)
+	if code := ask("w1", a.prepareStop(v.life, time.Hour)); code == http.StatusOK || !lives(kubelet) {
+		t.Errorf("a worker has the pods of a server end: %d", code)
+	}
+	if code := ask("cp1", a.prepareStop(v.life, time.Millisecond)); code != http.StatusOK || lives(kubelet) || !lives(second) {
+		t.Errorf("answered with %d; kubelet runs: %v, the balancer: %v", code, lives(kubelet), lives(second))
+	}
 	next("kubelet", kubelet)
-	if code := ask("cp1", time.Hour); code != http.StatusOK || lives(second) {
+	if code := ask("cp1", a.withdraw(v.life, time.Hour, stays)); code != http.StatusOK || lives(second) {
 		t.Errorf("answered with %d, and the balancer runs: %v", code, lives(second))
 	}
 	if err := s.Restart(t.Context(), "endpoint", nil); err == nil || !strings.Contains(err.Error(), "being restarted already") {

@@ -20,9 +20,15 @@ import (
 	"kuorum/internal/pause"
 )
 
+// Path of an agent answers POST when its node's pods have ended; they stay away for as long as others may need for theirs. It is for
+// nodes that stop together, and takes a server, the node itself or an administrator.
+const Path = "/v1/pods/shutdown"
+
 const (
 	// Patience is the longest that ShutDown takes.
 	Patience = announcePatience + terminatePatience
+	// PathPatience is the longest that an agent takes to answer Path: its kubelet ends first.
+	PathPatience = Patience + 15*time.Second
 	// RequestPatience is for a Node's clients. Right after the loss of etcd's quorum requests hang, and Reached does not know yet.
 	RequestPatience = announcePatience / tries
 )
