@@ -25,8 +25,9 @@ func (a *app) downCommand() *cobra.Command {
 		Use:   "down [NAME]",
 		Short: "Remove a cluster from this machine, or only stop it",
 		Long: `Ends a lab and removes every trace of it: processes, namespaces, mounts, control
-groups, files and its entries in your kubeconfig. With --keep its machines are
-shut down cleanly and their disks stay; "kuorum up NAME" starts them again.`,
+groups, files and its entries in your kubeconfig. With --keep its pods end in
+order, then its machines are shut down cleanly, and their disks stay;
+"kuorum up NAME" starts them again.`,
 		Example: `  kuorum down             remove it
   kuorum down --keep      stop it; kuorum up NAME brings it back with its data`,
 		Args:              cobra.MaximumNArgs(1),
@@ -40,7 +41,7 @@ shut down cleanly and their disks stay; "kuorum up NAME" starts them again.`,
 	}
 	cmd.Flags().BoolVar(&o.keep, "keep", false, "stop the machines and keep their disks")
 	cmd.Flags().BoolVar(&o.dryRun, "dry-run", false, "print the steps and do nothing")
-	cmd.Flags().DurationVar(&o.timeout, "timeout", 3*time.Minute, "give up after this long")
+	cmd.Flags().DurationVar(&o.timeout, "timeout", 5*time.Minute, "give up after this long")
 	return cmd
 }
 

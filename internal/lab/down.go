@@ -10,12 +10,14 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"syscall"
 	"time"
 
 	"kuorum/internal/cluster"
 	"kuorum/internal/host"
 	"kuorum/internal/kubeconfig"
+	"kuorum/internal/shutdown"
 	"kuorum/internal/step"
 )
 
@@ -34,6 +36,7 @@ type Down struct {
 func (d *Down) Steps() []step.Step {
 	if d.Keep {
 		return []step.Step{
+			{Name: "end the pods of lab " + d.Name, Do: d.endPods},
 			{Name: "stop lab " + d.Name, Do: d.stop},
 			{Name: "end its process", Do: d.end},
 			{Name: "remove its control groups", Do: d.removeCgroups},
@@ -62,6 +65,30 @@ func (d *Down) take() error {
 	busy, err := lockVerb(d.Store.lab(d.Name))
 	d.busy = busy
 	return err
+}
+
+// endPods has all nodes end theirs while the API is there: a server with few pods would be off before the others' hooks have
+// run, and their Jobs are marked. Who does not answer, or cannot be asked, ends its pods as it stops.
+func (d *Down) endPods(ctx context.Context) error {
+	if err := d.take(); err != nil {
+		return err
+	}
+	l := d.Store.lab(d.Name)
+	status, unknown := l.Status(ctx)
+	agents, unreached := l.Agents()
+	if unknown != nil || unreached != nil {
+		return context.Cause(ctx)
+	}
+	limited, cancel := context.WithTimeout(ctx, shutdown.PathPatience)
+	defer cancel()
+	var all sync.WaitGroup
+	for _, r := range status.Reports() {
+		if r.Status != nil && r.Role.RunsPods() {
+			all.Go(func() { _ = agents.Call(limited, r.Address, shutdown.Path, struct{}{}, nil) })
+		}
+	}
+	all.Wait()
+	return context.Cause(ctx)
 }
 
 // stop shuts every machine down cleanly. A lab that does not run is stopped.
