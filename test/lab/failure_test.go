@@ -273,7 +273,9 @@ func TestStopWithoutAnAgent(t *testing.T) {
 // TestStoppedLabComesBack stops a lab whole and starts it again with its data.
 func TestStoppedLabComesBack(t *testing.T) {
 	afterShared(t)
-	l := ownLab(t, "rest", "--servers", "1")
+	l := ownLab(t, "rest", "--servers", "1", "--workers", "1")
+	l.kubectl(t, "apply", "-f", fileOf(t, endlessJob("w1", 6))) // longer than the server takes to stop
+	l.kubectl(t, "wait", "--for=jsonpath={.status.ready}=1", "job/endless", "--timeout=60s")
 	l.kubectl(t, "create", "configmap", "kept", "--from-literal=k=v")
 	kuorum(t, "down", "--keep", "rest")
 	if r := try(t, "list", "rest", "-o", "json"); !strings.Contains(r.out, `"health": "stopped"`) {
@@ -286,6 +288,7 @@ func TestStoppedLabComesBack(t *testing.T) {
 	if got := l.kubectl(t, "get", "configmap", "kept", "-o", "jsonpath={.data.k}"); got != "v" {
 		t.Errorf("the data is %q", got)
 	}
+	l.kubectl(t, "wait", "--for=condition=Failed", "job/endless", "--timeout=60s") // it was cut short, and is not done
 }
 
 func processesOf(name string) string {

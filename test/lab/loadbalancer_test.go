@@ -138,11 +138,7 @@ func (l *lab) cutHolderFromAPI(t *testing.T, address string) {
 func (l *lab) removeHolder(t *testing.T, address string) {
 	t.Helper()
 	holder := l.workerWith(t, address)
-	l.on(t, holder, "pkill", "-STOP", "-x", "hello") // so that it takes all of its time to end
 	l.run(t, "node", "remove", holder)
-	if r := l.tryOn(t, holder, "curl", "-ksS", "--max-time", "5", "https://"+serviceOfAPI+"/livez"); r.out != "ok" {
-		t.Errorf("without their balancer the pods of %s have no API to give their leases up: %s%s", holder, r.out, r.talk)
-	}
 	if has := l.on(t, holder, "ip", "-o", "address"); strings.Contains(has, " "+address+"/") {
 		t.Errorf("%s was removed, and still has\n%s", holder, has)
 	}

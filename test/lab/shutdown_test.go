@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -38,30 +39,46 @@ spec:
     lifecycle: {preStop: {exec: {command: [sh, -c, 'echo hook >>order; until test -e go; do sleep 0.1; done; echo too bad >&2; exit 3']}}}
 `
 
-// endlessJob answers its signal with the code 0, and is given up at a disruption.
-const endlessJob = `apiVersion: batch/v1
+// endlessJob answers its signal with the code 0, after a hook of some seconds, and is given up at a disruption.
+func endlessJob(node string, seconds int) string {
+	return fmt.Sprintf(`apiVersion: batch/v1
 kind: Job
 metadata: {name: endless}
 spec:
   podFailurePolicy: {rules: [{action: FailJob, onPodConditions: [{type: DisruptionTarget}]}]}
-  template: {spec: {nodeName: cp2, restartPolicy: Never, containers: [{name: work, image: "` + components.PauseImage + `"}]}}
-`
+  template: {spec: {nodeName: %s, restartPolicy: Never, containers: [{name: work, image: %q, lifecycle: {preStop: {sleep: {seconds: %d}}}}]}}
+`, node, components.PauseImage, seconds)
+}
+
+// notes is a pod's volume of that name.
+type notes struct{ *os.Root }
+
+func (l *lab) notesOf(t *testing.T, node, pod string) notes {
+	t.Helper()
+	uid := l.kubectl(t, "get", "pod", pod, "-o", "jsonpath={.metadata.uid}")
+	dir, err := os.OpenRoot(l.disk(node, "var/lib/kubelet/pods/"+uid+"/volumes/kubernetes.io~empty-dir/notes"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = dir.Close() })
+	return notes{dir}
+}
+
+func (n notes) have(file, want string) error {
+	if text, _ := n.ReadFile(file); !strings.Contains(string(text), want) {
+		return fmt.Errorf("the pod has noted %q, want %q", text, want)
+	}
+	return nil
+}
 
 // TestPodsEndInOrder when their server is shut down, by the signal of their image, and run again when it is back. A Job is not done by that.
 func TestPodsEndInOrder(t *testing.T) {
 	l := threeServers(t)
-	l.kubectl(t, "apply", "-f", fileOf(t, endlessJob))
+	l.kubectl(t, "apply", "-f", fileOf(t, endlessJob("cp2", 1)))
 	t.Cleanup(func() { l.kubectl(t, "delete", "job", "endless") })
 	l.runShell(t, "tidy", tidyPod)
 	l.kubectl(t, "wait", "--for=jsonpath={.status.ready}=1", "job/endless", "--timeout=60s")
-	uid := l.kubectl(t, "get", "pod", "tidy", "-o", "jsonpath={.metadata.uid}")
-	notes := l.disk("cp2", "var/lib/kubelet/pods/"+uid+"/volumes/kubernetes.io~empty-dir/notes/")
-	noted := func(file, want string) error {
-		if text, _ := os.ReadFile(notes + "/" + file); !strings.Contains(string(text), want) {
-			return fmt.Errorf("the pod has noted %q, want %q", text, want)
-		}
-		return nil
-	}
+	notes := l.notesOf(t, "cp2", "tidy")
 	stop := l.begin(t, "lab", "stop", "cp2")
 	t.Cleanup(func() {
 		_ = stop.Wait() // if the test has not come so far
@@ -69,17 +86,89 @@ func TestPodsEndInOrder(t *testing.T) {
 		l.kubectl(t, "wait", "--for=condition=Ready", "pod/tidy", "--timeout=60s")
 		l.kubectl(t, "wait", "--for=condition=Failed", "job/endless", "--timeout=60s")
 	})
-	eventually(t, 30*time.Second, func() error { return noted("order", "hook\n") })
+	eventually(t, 30*time.Second, func() error { return notes.have("order", "hook\n") })
 	if r := try(t, "-c", l.name, "lab", "stop", "--dry-run", "cp3"); r.code != 5 {
 		t.Errorf("the shutdown of a second voter meanwhile ends with %d: %s", r.code, r.talk)
 	}
-	if err := errors.Join(os.WriteFile(notes+"/go", nil, 0o644), stop.Wait()); err != nil {
+	if err := errors.Join(notes.WriteFile("go", nil, 0o644), stop.Wait()); err != nil {
 		t.Fatal(err)
 	}
-	if err := errors.Join(noted("order", "hook\napp\nsidecar\n"), noted("asked", "url:/drain")); err != nil {
+	if err := errors.Join(notes.have("order", "hook\napp\nsidecar\n"), notes.have("asked", "url:/drain")); err != nil {
 		t.Error(err)
 	}
 	if log := l.run(t, "logs", "cp2", "agent", "--tail", "100"); !strings.Contains(log, `default/tidy: its preStop hook has failed: exit code 3: \"too bad`) {
 		t.Errorf("the agent does not tell of the hook:\n%s", log)
 	}
+}
+
+// lastWords is a pod that connects with the API when it gets a signal, as one does that gives a lease up. Its hook lasts until there is a file
+// "go", and then for long enough for another to begin.
+const lastWords = `apiVersion: v1
+kind: Pod
+metadata: {name: %[1]s}
+spec:
+  nodeName: %[1]s
+  volumes: [{name: notes, emptyDir: {}}]
+  containers:
+  - name: app
+    image: shell:1
+    workingDir: /notes
+    volumeMounts: [{name: notes, mountPath: /notes}]
+    command: [sh, -c, 'trap "echo hi | busybox nc -w 5 ` + serviceOfAPI + ` 443 && echo api >>order; exit" USR1 TERM; echo runs >order; sleep 600 & wait']
+    lifecycle: {preStop: {exec: {command: [sh, -c, 'echo hook >>order; until test -e go; do sleep 0.1; done; sleep 4']}}}
+`
+
+// TestPodsOfRemovedWorkers reach the API as they end, and those of a Deployment are replaced before Kubernetes would collect them, 40 s later.
+func TestPodsOfRemovedWorkers(t *testing.T) {
+	afterShared(t)
+	l := ownLab(t, "fewer", "--servers", "1", "--workers", "2")
+	l.awaitReady(t)
+	deployHello(t, l)
+	w1, w2 := l.runLastWords(t, "w1"), l.runLastWords(t, "w2")
+	t.Run("one is shut down while it withdraws", func(t *testing.T) {
+		removal := l.begin(t, "node", "remove", "w1")
+		eventually(t, 30*time.Second, func() error { return w1.have("order", "hook\n") })
+		l.awaitCause(t, "node-stopping w1")
+		stop := l.begin(t, "lab", "stop", "w1")
+		if err := errors.Join(w1.WriteFile("go", nil, 0o644), removal.Wait(), stop.Wait(), w1.have("order", "runs\nhook\napi\n")); err != nil {
+			t.Error(err)
+		}
+		l.awaitHelloWithout(t, "w1")
+	})
+	t.Run("one hears of it when its kubelet has registered again", func(t *testing.T) {
+		l.on(t, "w2", "nft", "add table ip deaf; add chain ip deaf out { type filter hook output priority 0; }; "+
+			"add rule ip deaf out tcp dport 9443 reject with tcp reset; add rule ip deaf out tcp sport 9443 drop")
+		l.run(t, "node", "remove", "w2")
+		l.on(t, "w2", "pkill", "-KILL", "-x", "kubelet")
+		l.kubectl(t, "wait", "--for=create", "node/w2", "--timeout=30s")
+		l.on(t, "w2", "nft", "delete table ip deaf")
+		l.awaitSpare(t, "w2")
+		if err := w2.have("order", "api\n"); err != nil {
+			t.Errorf("without its balancer: %v", err)
+		}
+		if nodes := l.kubectl(t, "get", "nodes", "-o", "jsonpath={.items[*].metadata.name}"); nodes != "cp1" {
+			t.Errorf("the nodes are %s", nodes)
+		}
+		l.awaitHelloWithout(t, "w2")
+	})
+	l.kubectl(t, "delete", "pods", "--field-selector=spec.nodeName!=cp1", "--force") // or the cleanup would wait for them
+}
+
+func (l *lab) runLastWords(t *testing.T, node string) notes {
+	t.Helper()
+	l.runShell(t, node, fmt.Sprintf(lastWords, node))
+	notes := l.notesOf(t, node, node)
+	eventually(t, left, func() error { return notes.have("order", "runs\n") })
+	return notes
+}
+
+// awaitHelloWithout waits until hello has its three pods on other nodes.
+func (l *lab) awaitHelloWithout(t *testing.T, node string) {
+	t.Helper()
+	patiently(t, 25*time.Second, func() error {
+		if nodes := l.helloServes(t); len(nodes) != 3 || slices.Contains(nodes, node) {
+			return fmt.Errorf("without %s hello is served on %q", node, nodes)
+		}
+		return nil
+	})
 }

@@ -41,7 +41,7 @@ func (l *lab) runShell(t *testing.T, name, pod string) {
 	l.run(t, "image", "import", archive)
 	l.kubectl(t, "apply", "-f", fileOf(t, pod))
 	t.Cleanup(func() {
-		l.kubectl(t, "delete", "pod", name, "--grace-period=0", "--force", "--wait=true", "--timeout=60s")
+		l.kubectl(t, "delete", "pod", name, "--ignore-not-found", "--grace-period=0", "--force", "--wait=true", "--timeout=60s")
 	})
 	l.kubectl(t, "wait", "--for=condition=Ready", "pod/"+name, "--timeout=60s")
 }
