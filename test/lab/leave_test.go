@@ -28,8 +28,9 @@ func (l *lab) guest(t *testing.T, node, pod string) (notReady func()) {
 	l.kubectl(t, "wait", "--for=condition=Ready", "--timeout=30s", "pod/"+pod)
 	return func() {
 		t.Helper()
-		if ready := l.kubectl(t, "get", "pod", pod, "-o", `jsonpath={.status.conditions[?(@.type=="Ready")].status}`); ready != "False" {
-			t.Errorf("the pod of a node that was removed is ready: %q", ready)
+		// Kubernetes may collect it at once, if it has missed a node of that name a while ago.
+		if ready := l.kubectl(t, "get", "pod", pod, "--ignore-not-found", "-o", `jsonpath={.status.conditions[?(@.type=="Ready")].status}`); ready == "True" {
+			t.Error("the pod of a node that was removed is ready")
 		}
 	}
 }

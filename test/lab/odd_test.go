@@ -36,7 +36,7 @@ func TestOddOrders(t *testing.T) {
 		l.awaitReady(t)
 	})
 	t.Run("a machine with a paused container shuts down", func(t *testing.T) {
-		l.kubectl(t, "run", "still", "--image=registry.k8s.io/pause:3.10.2")
+		l.kubectl(t, "run", "still", "--image=registry.k8s.io/pause:3.10.2", `--overrides={"spec":{"terminationGracePeriodSeconds":1}}`)
 		l.kubectl(t, "wait", "--for=condition=Ready", "pod/still", "--timeout=60s")
 		id := l.kubectl(t, "get", "pod", "still", "-o", "jsonpath={.status.containerStatuses[0].containerID}")
 		l.on(t, "cp1", "kuorum", "ctr", "-n", "k8s.io", "tasks", "pause", strings.TrimPrefix(id, "containerd://"))
