@@ -289,6 +289,7 @@ func (a *Agent) withdraw(ctx context.Context, away time.Duration, stays func(con
 			a.yieldVIP(limited)
 			a.yieldLeases(limited)
 		}
+		context.AfterFunc(withdrawn, a.tables.Load().Bypass(ctx)) // for pods that containerd has not ended
 		return nothing{}, a.supervisor.Hold(withdrawn, "endpoint")
 	})
 }

@@ -131,7 +131,7 @@ type baseChain struct {
 
 func (t Tables) own() *ruleSet {
 	toDNS := []string{fmt.Sprintf("ip daddr %s meta l4proto { tcp, udp } th dport 53 dnat to %s", t.DNSService, t.DNS)}
-	toAPI := []string{"accept"}
+	toAPI := []string{"accept"} // as many rules, so that Run lets a Bypass be
 	if t.Balancer.IsValid() {
 		toAPI = []string{fmt.Sprintf("ip daddr %s tcp dport 443 dnat to %s", t.APIService, t.Balancer)}
 	}
@@ -195,17 +195,18 @@ func (s *ruleSet) keep(ctx context.Context, log *slog.Logger) {
 // bypassPatience is short: a node that stops needs its time for etcd.
 const bypassPatience = 5 * time.Second
 
-// Bypass leaves new connections with the API to kube-proxy, since the balancer is about to stop or has no address, until
-// Run begins anew. It waits for nft, and logs what fails. t may be nil: then there are no rules.
-func (t *Tables) Bypass(ctx context.Context) {
+// Bypass leaves new connections with the API to kube-proxy, since the balancer is about to stop or has no address, until end is called
+// while ctx lasts, or Run begins anew. Both wait for nft, and log what fails. t may be nil: then there are no rules.
+func (t *Tables) Bypass(ctx context.Context) (end func()) {
 	if t == nil {
-		return
+		return func() {}
 	}
 	without := *t
 	without.Balancer = netip.AddrPort{}
 	limited, cancel := context.WithTimeout(ctx, bypassPatience)
 	defer cancel()
 	without.own().keep(limited, t.Log)
+	return func() { t.own().keep(ctx, t.Log) }
 }
 
 // secondTry is after how many looks a component is told once more, and then let be: what it wrote may have been removed
