@@ -24,14 +24,15 @@ func copyTree(t *testing.T, from, to string) {
 func (l *lab) guest(t *testing.T, node, pod string) (notReady func()) {
 	t.Helper()
 	l.kubectl(t, "run", pod, "--image="+components.PauseImage, `--overrides={"spec":{"nodeName":"`+node+`"}}`)
-	t.Cleanup(func() { l.kubectl(t, "delete", "pod", pod, "--force", "--ignore-not-found") })
+	remove := func() { l.kubectl(t, "delete", "pod", pod, "--force", "--ignore-not-found") }
+	t.Cleanup(remove)
 	l.kubectl(t, "wait", "--for=condition=Ready", "--timeout=30s", "pod/"+pod)
 	return func() {
 		t.Helper()
-		// Kubernetes may collect it at once, if it has missed a node of that name a while ago.
-		if ready := l.kubectl(t, "get", "pod", pod, "--ignore-not-found", "-o", `jsonpath={.status.conditions[?(@.type=="Ready")].status}`); ready == "True" {
-			t.Error("the pod of a node that was removed is ready")
+		if ready := l.kubectl(t, "get", "pod", pod, "-o", `jsonpath={.status.conditions[?(@.type=="Ready")].status}`); ready != "False" {
+			t.Errorf("the pod of a node that was removed is ready: %q", ready)
 		}
+		remove() // or Kubernetes notes the node's name, and may collect the next guest before it is looked at
 	}
 }
 

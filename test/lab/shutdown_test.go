@@ -101,8 +101,8 @@ func TestPodsEndInOrder(t *testing.T) {
 	}
 }
 
-// lastWords is a pod that connects with the API when it gets a signal, as one does that gives a lease up. Its hook lasts until there is a file
-// "go", and then for long enough for another to begin.
+// lastWords is a pod that connects with the API when it gets a signal, as one does that gives a lease up. It does not end before there is a file
+// "go". Nor does its hook, which then lasts for long enough for another to begin.
 const lastWords = `apiVersion: v1
 kind: Pod
 metadata: {name: %[1]s}
@@ -114,7 +114,7 @@ spec:
     image: shell:1
     workingDir: /notes
     volumeMounts: [{name: notes, mountPath: /notes}]
-    command: [sh, -c, 'trap "echo hi | busybox nc -w 5 ` + serviceOfAPI + ` 443 && echo api >>order; exit" USR1 TERM; echo runs >order; sleep 600 & wait']
+    command: [sh, -c, 'trap "echo hi | busybox nc -w 5 ` + serviceOfAPI + ` 443 && echo api >>order; until test -e go; do sleep 0.1; done; exit" USR1 TERM; echo runs >order; sleep 600 & wait']
     lifecycle: {preStop: {exec: {command: [sh, -c, 'echo hook >>order; until test -e go; do sleep 0.1; done; sleep 4']}}}
 `
 
@@ -125,6 +125,9 @@ func TestPodsOfRemovedWorkers(t *testing.T) {
 	l.awaitReady(t)
 	deployHello(t, l)
 	w1, w2 := l.runLastWords(t, "w1"), l.runLastWords(t, "w2")
+	if nodes := l.helloServes(t); !slices.Contains(nodes, "w1") && !slices.Contains(nodes, "w2") {
+		t.Fatalf("there will be nothing to replace: hello is served on %q", nodes)
+	}
 	t.Run("one is shut down while it withdraws", func(t *testing.T) {
 		removal := l.begin(t, "node", "remove", "w1")
 		eventually(t, 30*time.Second, func() error { return w1.have("order", "hook\n") })
@@ -142,10 +145,14 @@ func TestPodsOfRemovedWorkers(t *testing.T) {
 		l.on(t, "w2", "pkill", "-KILL", "-x", "kubelet")
 		l.kubectl(t, "wait", "--for=create", "node/w2", "--timeout=30s")
 		l.on(t, "w2", "nft", "delete table ip deaf")
-		l.awaitSpare(t, "w2")
-		if err := w2.have("order", "api\n"); err != nil {
-			t.Errorf("without its balancer: %v", err)
+		eventually(t, time.Minute, func() error { return w2.have("order", "api\n") })
+		if r := l.tryOn(t, "w2", "curl", "-ksS", "--max-time", "5", "https://"+serviceOfAPI+"/livez"); r.out != "ok" {
+			t.Errorf("without their balancer the pods of w2 have no API to give their leases up: %s%s", r.out, r.talk)
 		}
+		if err := w2.WriteFile("go", nil, 0o644); err != nil {
+			t.Fatal(err)
+		}
+		l.awaitSpare(t, "w2")
 		if nodes := l.kubectl(t, "get", "nodes", "-o", "jsonpath={.items[*].metadata.name}"); nodes != "cp1" {
 			t.Errorf("the nodes are %s", nodes)
 		}
