@@ -43,7 +43,7 @@ type Service struct {
 	Agents *agent.Client
 	Dir    string // /etc/kuorum
 	Log    *slog.Logger
-	// DeleteNode removes the Kubernetes object of a node; one that is not
+	// DeleteNode removes the Kubernetes object of a node, and its replicas; one that is not
 	// there is no error.
 	DeleteNode func(ctx context.Context, name string) error
 
