@@ -25,7 +25,7 @@ try host.test -test.run Cgroup\|Freeze\|EmptyRoot\|FileSystem\|Outlive
 kuorum doctor | tee /tmp/doctor
 try grep -q '^cgroups  *ok' /tmp/doctor
 try grep -q '^ct-timeout .* in the kernel' /tmp/doctor
-try sh -c "! grep -v '^fsync ' /tmp/doctor | grep '^[a-z-]*  *failed'" # the disk is the host's, which may have more to do
+try sh -c "! grep '^[a-z-]*  *failed' /tmp/doctor"
 try kuorum up vm --servers 1 --timeout 10m
 try is "the mode of a machine's root directory" "$(kuorum lab console cp1 -- stat -c %a /)" 755
 try kuorum lab console cp1 -- grep -w cp1 /etc/hosts
