@@ -51,7 +51,7 @@ func (s *Supervisor) keep(ctx context.Context, u *unit) {
 		if u.tellOver(); !goesOn {
 			return
 		}
-		if c != nil && c.asked.Load() {
+		if c != nil && c.asked.Load() || c == nil && s.heldUntil(u) != nil { // no failure
 			continue
 		}
 		if time.Since(began) >= steadyAfter {
@@ -207,6 +207,9 @@ func (u *unit) forget(c *child) {
 func (s *Supervisor) start(u *unit) {
 	u.recording.Lock()
 	defer u.recording.Unlock()
+	if s.heldUntil(u) != nil { // since it set out to start
+		return
+	}
 	r := s.newRecord(u)
 	c, err := s.launch(u, r)
 	if err != nil {

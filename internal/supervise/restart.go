@@ -27,34 +27,46 @@ func (s *Supervisor) Restart(ctx context.Context, name string, between func(cont
 		return fmt.Errorf("cannot restart component %s: %w", name, err)
 	}
 	defer s.letGo(u)
-	s.log.Info("component is restarted", "component", name, "pid", c.pid)
+	if err := s.dismiss(ctx, u, c); err != nil || between == nil {
+		return err
+	}
+	return between(ctx)
+}
+
+// Hold keeps the process of that name from starting until ctx ends, and all others who hold it have let it go. One that runs is ended
+// as by Restart: Hold returns once it is gone, or with an error when ctx ends first. It fails, and does nothing, unless Run runs.
+func (s *Supervisor) Hold(ctx context.Context, name string) error {
+	u := s.unit(name)
+	if u == nil {
+		return fmt.Errorf("cannot hold component %q: there is none of that name", name)
+	}
+	if !s.keeps.Load() {
+		return fmt.Errorf("cannot hold component %s: it is not supervised now", name)
+	}
+	u.recording.Lock() // a start is over, or will see the hold
+	s.update(u, u.addHolder)
+	u.recording.Unlock()
+	context.AfterFunc(ctx, func() { s.letGo(u) })
+	c, _ := s.running(u)
+	if c == nil || c.ended() {
+		return nil
+	}
+	if c.asked.Swap(true) { // by another, who may give that up
+		_, err := s.end(ctx, c, u.Name, u.StopTimeout)
+		return err
+	}
+	return s.dismiss(ctx, u, c)
+}
+
+// dismiss ends the child of a unit that is held, and tells of its death.
+func (s *Supervisor) dismiss(ctx context.Context, u *unit, c *child) error {
+	s.log.Info("component is restarted", "component", u.Name, "pid", c.pid)
 	if _, err := s.endUnit(ctx, c, u); err != nil {
 		c.asked.Store(false) // it may run on, and what ends it then is another matter
 		return err
 	}
 	u.tellDeath(ctx)
-	if between == nil {
-		return nil
-	}
-	return between(ctx)
-}
-
-// Hold ends the process of that name as Restart does, and fails as that does. It returns once the
-// process is gone, and keeps the next one from starting until ctx ends. One that is held already stays away until all have let it go.
-func (s *Supervisor) Hold(ctx context.Context, name string) error {
-	if u := s.unit(name); u != nil && s.holdToo(u) {
-		context.AfterFunc(ctx, func() { s.letGo(u) })
-		return s.finish(ctx, u)
-	}
-	ended := make(chan error, 2)
-	go func() {
-		ended <- s.Restart(ctx, name, func(ctx context.Context) error {
-			ended <- nil
-			<-ctx.Done()
-			return nil
-		})
-	}()
-	return <-ended
+	return nil
 }
 
 // Runs is the number of the process of that name, and a time since which it runs at least; 0: none does.
@@ -89,30 +101,23 @@ func (s *Supervisor) hold(u *unit) (*child, error) {
 	case u.state.Outdated || u.state.Phase == PhaseStopping:
 		return nil, errors.New("it is being replaced or stopped")
 	}
-	u.held, u.holders = make(chan struct{}), 1
+	u.addHolder()
 	u.child.asked.Store(true)
 	return u.child, nil
 }
 
-// holdToo adds to those who hold the unit back, and is false if there are none.
-func (s *Supervisor) holdToo(u *unit) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if u.held == nil {
-		return false
+// addHolder is called under the lock, and undone by letGo.
+func (u *unit) addHolder() {
+	if u.holders++; u.holders == 1 {
+		u.held = make(chan struct{})
 	}
-	u.holders++
-	return true
 }
 
-// finish ends a process that another has asked to, who may give that up.
-func (s *Supervisor) finish(ctx context.Context, u *unit) error {
-	c, _ := s.running(u)
-	if c == nil || c.ended() {
-		return nil
-	}
-	_, err := s.end(ctx, c, u.Name, u.StopTimeout)
-	return err
+// heldUntil is closed when all have let the unit go, and nil if nobody holds it.
+func (s *Supervisor) heldUntil(u *unit) <-chan struct{} {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return u.held
 }
 
 func (s *Supervisor) letGo(u *unit) {
@@ -124,12 +129,10 @@ func (s *Supervisor) letGo(u *unit) {
 	}
 }
 
-// awaitHold blocks while Restart holds the unit back. It returns false when ctx is
+// awaitHold blocks while the unit is held back. It returns false when ctx is
 // done.
 func (s *Supervisor) awaitHold(ctx context.Context, u *unit) bool {
-	s.mu.Lock()
-	held := u.held
-	s.mu.Unlock()
+	held := s.heldUntil(u)
 	if held == nil {
 		return ctx.Err() == nil
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"slices"
 	"strings"
 	"sync"
@@ -13,6 +14,8 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+
+	"kuorum/internal/pause"
 )
 
 // graves notes what Died is told.
@@ -214,6 +217,48 @@ func TestHold(t *testing.T) {
 			t.Error(diff)
 		}
 	})
+}
+
+// TestHoldWhatDoesNotRun keeps it from starting, wherever it is on its way there.
+func TestHoldWhatDoesNotRun(t *testing.T) {
+	slowly := func(ctx context.Context) error { pause.For(ctx, 2*time.Second); return ctx.Err() }
+	for name, c := range map[string]struct {
+		process Process
+		life    time.Duration
+	}{
+		"in a crash loop":    {Process{Name: "a"}, ms},
+		"not yet allowed to": {Process{Name: "a", May: slowly}, 0},
+		"about to start":     {Process{Name: "a", Starting: func(ctx context.Context) func() { _ = slowly(ctx); return nil }}, 0},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := &fakeSystem{life: c.life}
+			inBubble(t, f, []Process{c.process}, func(t *testing.T, s *Supervisor) {
+				pass(time.Second)
+				starts, restarts := len(f.startTimes()), s.States()[0].Restarts
+				held, letGo := context.WithCancel(t.Context())
+				err := s.Hold(held, "a")
+				pass(time.Minute)
+				if st := s.States()[0]; err != nil || len(f.startTimes()) != starts || st.Restarts != restarts {
+					t.Errorf("it is %+v after starts at %v: %v", st, f.startTimes(), err)
+				}
+				letGo()
+				if pass(2 * time.Second); len(f.startTimes()) == starts {
+					t.Error("it does not start afterwards")
+				}
+			})
+		})
+	}
+}
+
+// TestHoldWithoutRun fails: a process may run that nobody has adopted.
+func TestHoldWithoutRun(t *testing.T) {
+	s, err := New(t.TempDir(), slog.New(slog.DiscardHandler), []Process{{Name: "a", Path: "/fake/a"}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := s.Hold(t.Context(), "a"); err == nil {
+		t.Error("it counts as gone")
+	}
 }
 
 // TestHoldWhileItEnds returns when it has, also if who came first has given up.

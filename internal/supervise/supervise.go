@@ -29,6 +29,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -126,6 +127,7 @@ type Supervisor struct {
 	units  []*unit // in declared order
 	boot   string  // set while the lock is held
 	deaths sync.WaitGroup
+	keeps  atomic.Bool // Run runs, and has adopted what there was
 
 	mu      sync.Mutex    // guards the fields of units that say so, and changed
 	changed chan struct{} // closed and replaced at every change of a state
@@ -149,7 +151,7 @@ type unit struct {
 	loaded string // Reload.Digest of what the child has read
 
 	fresh   chan struct{} // one waits there when Reload.Digest has changed
-	held    chan struct{} // not nil while Restart keeps it from starting; closed then
+	held    chan struct{} // not nil while Restart or Hold keeps it from starting; closed then
 	holders int           // how many do
 
 	recording sync.Mutex // of the record on disk: a start and a reload both read and write it
@@ -182,6 +184,8 @@ func (s *Supervisor) Run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	s.keeps.Store(true)
+	defer s.keeps.Store(false)
 	var group sync.WaitGroup
 	for _, u := range s.units {
 		group.Go(func() { s.keep(ctx, u) })
