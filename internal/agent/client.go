@@ -90,6 +90,14 @@ func (c *Client) Report(ctx context.Context, n cluster.Node) cluster.NodeReport 
 	return report
 }
 
+// Lives tells whether the agent of n answers at all, for callers who must not take a slow machine for a dead one. It blocks
+// for 4.5 s at most; a connection that cannot be made is given up as soon as Report does.
+func (c *Client) Lives(ctx context.Context, n cluster.Node) bool {
+	limited, cancel := context.WithTimeout(ctx, 3*patience)
+	defer cancel()
+	return c.Call(limited, n.Address, StatusPath, nil, &struct{}{}) == nil // read, so that the connection serves the next call
+}
+
 // Reports asks the agents of all nodes at once, and so takes no longer than
 // the slowest of them.
 func (c *Client) Reports(ctx context.Context, nodes []cluster.Node) []cluster.NodeReport {

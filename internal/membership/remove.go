@@ -62,7 +62,7 @@ func (s *Service) Remove(ctx context.Context, r Removal) (Removed, error) {
 
 // takeOut carries out a removal that the guard has let pass.
 func (s *Service) takeOut(ctx context.Context, spec *cluster.Spec, node cluster.Node, r Removal) error {
-	withdraws := node.Role.RunsPods() && s.Agents.Report(ctx, node).Error == ""
+	withdraws := node.Role.RunsPods() && s.Agents.Lives(ctx, node)
 	if withdraws {
 		s.tell(ctx, node, WithdrawPath, withdrawPatience)
 	}

@@ -16,6 +16,7 @@ import (
 	"kuorum/internal/cluster"
 	"kuorum/internal/datadir"
 	"kuorum/internal/etcd"
+	"kuorum/internal/pause"
 	"kuorum/internal/pki"
 )
 
@@ -318,6 +319,24 @@ func TestRemoveHasTheNodeWithdraw(t *testing.T) {
 				t.Errorf("it is on the list: %v; or it was not asked once, while it was", in)
 			}
 		})
+	}
+}
+
+// TestSlowNodeWithdraws: one that is too late for `kuorum status` is not dead, and its pods end in order.
+func TestSlowNodeWithdraws(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, 2)
+	w.livesAsLeader(t)
+	var withdrawn atomic.Bool
+	mux := http.NewServeMux()
+	mux.HandleFunc("GET "+agent.StatusPath, func(rw http.ResponseWriter, r *http.Request) {
+		pause.For(r.Context(), 1600*time.Millisecond)
+		_, _ = rw.Write([]byte("{}"))
+	})
+	mux.HandleFunc("POST "+WithdrawPath, func(http.ResponseWriter, *http.Request) { withdrawn.Store(true) })
+	w.answers(t, "w1", mux)
+	if _, err := w.service.Remove(within(t), Removal{Name: "w1"}); err != nil || !withdrawn.Load() {
+		t.Errorf("it has withdrawn: %v; the removal ends with %v", withdrawn.Load(), err)
 	}
 }
 
