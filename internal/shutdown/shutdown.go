@@ -37,6 +37,8 @@ const (
 	announcePatience = 10 * time.Second
 	// spread is for each node's kube-proxy to follow the EndpointSlices, and for requests under way. Nothing tells when all have.
 	spread = time.Second
+	// apiPatience outlasts an election at etcd's own timers, in which no API server is ready. A stop without a quorum takes so much longer.
+	apiPatience = 3 * time.Second
 	// tries are for connections that end with an API server; who is refused stays so.
 	tries     = 3
 	tryAgain  = 250 * time.Millisecond
@@ -64,7 +66,7 @@ type Node struct {
 	Kubelet Kubelet
 	Proxy   Proxy
 	Runtime Runtime
-	// Reached is nil while some API server is ready. Without one nothing is tried, or waited for.
+	// Reached is nil while some API server is ready. If none is for 3 s the pods end unannounced.
 	Reached func(context.Context) error
 }
 
@@ -82,7 +84,11 @@ func (n Node) ShutDown(ctx context.Context) error {
 func (n Node) announce(ctx context.Context, pods map[kubeapi.Key]pod) error {
 	ctx, cancel := context.WithTimeout(ctx, announcePatience)
 	defer cancel()
-	if err := n.insist(ctx, pods); err != nil {
+	err := n.awaitAPI(ctx)
+	if err == nil {
+		err = n.insist(ctx, func() error { return n.mark(ctx, pods) })
+	}
+	if err != nil {
 		return fmt.Errorf("cannot say that %s stops: %w", n.Name, err)
 	}
 	if len(pods) == 0 {
@@ -95,14 +101,27 @@ func (n Node) announce(ctx context.Context, pods map[kubeapi.Key]pod) error {
 	return nil
 }
 
-// insist is mark, more than once if need be.
-func (n Node) insist(ctx context.Context, pods map[kubeapi.Key]pod) error {
+// insist tries again what has failed, while there is an API.
+func (n Node) insist(ctx context.Context, do func() error) error {
 	for try := 1; ; try++ {
-		if err := n.Reached(ctx); err != nil {
-			return fmt.Errorf("no API server is ready: %w", err)
-		}
-		if err := n.mark(ctx, pods); err == nil || try == tries || !pause.For(ctx, tryAgain) {
+		if err := do(); err == nil || try == tries || !pause.For(ctx, tryAgain) {
 			return err
+		}
+		if err := n.awaitAPI(ctx); err != nil {
+			return err
+		}
+	}
+}
+
+// awaitAPI blocks until some API server is ready, or apiPatience is over.
+func (n Node) awaitAPI(ctx context.Context) error {
+	for end := time.Now().Add(apiPatience); ; {
+		err := n.Reached(ctx)
+		if err == nil {
+			return nil
+		}
+		if !time.Now().Before(end) || !pause.For(ctx, tryAgain) {
+			return fmt.Errorf("no API server is ready: %w", err)
 		}
 	}
 }

@@ -27,7 +27,7 @@ type api struct {
 	owners  map[string]string  // the same of their owners
 	refuse  map[string][]error // the next answers to patches, by path
 	changes []change           // of the EndpointSlices
-	down    error
+	down    time.Duration      // for so long no API server is ready
 
 	mu      sync.Mutex
 	patched []string
@@ -75,7 +75,13 @@ func (a *api) Follow(ctx context.Context, _ string, heed func(kubeapi.Event)) {
 }
 
 func (a *api) node() Node {
-	return Node{Name: "w1", Kubelet: a, Proxy: a, Runtime: &runtime{}, Reached: func(context.Context) error { return a.down }}
+	back := time.Now().Add(a.down)
+	return Node{Name: "w1", Kubelet: a, Proxy: a, Runtime: &runtime{}, Reached: func(context.Context) error {
+		if time.Now().Before(back) {
+			return errors.New("no backend is healthy")
+		}
+		return nil
+	}}
 }
 
 // checkEnd wants do to take that long, and to end with an error that says so; without words, with none.
@@ -132,7 +138,11 @@ func TestAnnounce(t *testing.T) {
 			api:     &api{pods: ready, changes: []change{slice(0, "a", "w1", serves), synced, {time.Second, kubeapi.Event{Kind: kubeapi.Failed, Err: reset}}}},
 			patched: []string{web, node}, took: time.Second, err: "connection reset",
 		},
-		"there is no API": {api: &api{pods: ready, down: reset}, err: "no API server is ready"},
+		"there is no API": {api: &api{pods: ready, down: time.Hour}, took: apiPatience, err: "no API server is ready"},
+		"etcd elects a leader": {
+			api:     &api{pods: ready, down: 2 * time.Second, changes: []change{synced}},
+			patched: []string{web, node}, took: 2*time.Second + spread,
+		},
 		"a pod has gone": {
 			api:     &api{pods: ready, refuse: map[string][]error{web: {kubeapi.ErrNotFound}}, changes: []change{synced}},
 			patched: []string{node}, took: spread,

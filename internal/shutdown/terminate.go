@@ -61,7 +61,8 @@ func (n Node) failJobs(ctx context.Context, ended []container, pods map[kubeapi.
 	for key, p := range pods {
 		worked := slices.ContainsFunc(ended, func(c container) bool { return c.pod() == key && c.turn == 0 })
 		if worked && slices.Contains(p.Metadata.OwnerReferences, owner{"batch/v1", "Job"}) {
-			marking.Go(func() error { return n.report(ctx, p.path(), failed) })
+			fail := func() error { return n.report(ctx, p.path(), failed) }
+			marking.Go(func() error { return n.insist(ctx, fail) })
 		}
 	}
 	if err := marking.Wait(); err != nil {

@@ -102,7 +102,7 @@ func TestTerminate(t *testing.T) {
 	for name, c := range map[string]struct {
 		processes []process
 		hangs     string
-		down      error
+		down      time.Duration
 		did, err  string
 		took      time.Duration
 	}{
@@ -134,8 +134,8 @@ func TestTerminate(t *testing.T) {
 			did:       "00 signal a/x, 05 signal cni/x, 15 kill cni/x", took: 15 * s,
 		},
 		"without the API there are hooks, and no order": {
-			processes: []process{{"cni/x", s, "30", ""}, {"web/proxy", s, "30", ""}, {"web/app", s, "30", run("2s")}}, down: errors.New("refused"),
-			did: "00 hook web/app, 00 signal cni/x, 00 signal web/proxy, 02 signal web/app", took: 3 * s, err: "no API server is ready",
+			processes: []process{{"cni/x", s, "30", ""}, {"web/proxy", s, "30", ""}, {"web/app", s, "30", run("2s")}}, down: never,
+			did: "00 hook web/app, 00 signal cni/x, 00 signal web/proxy, 02 signal web/app", took: apiPatience + 3*s, err: "no API server is ready",
 		},
 		"the runtime is frozen": {processes: []process{{id: "a/x"}}, hangs: "Running", took: RequestPatience, err: "deadline"},
 		"nothing can be killed": {
@@ -148,7 +148,7 @@ func TestTerminate(t *testing.T) {
 				r := &runtime{processes: c.processes, hangs: c.hangs}
 				n := (&api{pods: map[string]string{"cni": "False", "web": "False"}, specs: known, down: c.down, changes: synced}).node()
 				n.Runtime = r
-				if c.down == nil {
+				if c.down == 0 {
 					c.took += spread
 				}
 				checkEnd(t, n.ShutDown, c.took, c.err)
@@ -174,6 +174,24 @@ func TestOnlyJobsThatWereAtWorkFail(t *testing.T) {
 		checkEnd(t, n.ShutDown, spread, "")
 		if diff := cmp.Diff([]string{"/api/v1/nodes/w1/status", "/api/v1/namespaces/shop/pods/works/status"}, a.patched); diff != "" {
 			t.Error(diff)
+		}
+	})
+}
+
+func TestJobFailsThoughAConnectionEnds(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const status = "/api/v1/namespaces/shop/pods/works/status"
+		a := &api{
+			pods:    map[string]string{"works": "False"},
+			owners:  map[string]string{"works": `{"apiVersion":"batch/v1","kind":"Job"}`},
+			refuse:  map[string][]error{status: {errors.New("connection reset")}},
+			changes: []change{{Event: kubeapi.Event{Kind: kubeapi.Synced}}},
+		}
+		n := a.node()
+		n.Runtime = &runtime{processes: []process{{id: "works/a"}}}
+		checkEnd(t, n.ShutDown, spread+tryAgain, "")
+		if !slices.Contains(a.patched, status) {
+			t.Errorf("only %q are marked", a.patched)
 		}
 	})
 }
