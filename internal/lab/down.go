@@ -74,6 +74,7 @@ func (d *Down) endPods(ctx context.Context) error {
 		return err
 	}
 	l := d.Store.lab(d.Name)
+	_, _ = l.HealFaults(ctx) // or a machine that is frozen or cut off would be left out; stop tries again, and logs what fails
 	status, unknown := l.Status(ctx)
 	agents, unreached := l.Agents()
 	if unknown != nil || unreached != nil {

@@ -270,13 +270,14 @@ func TestStopWithoutAnAgent(t *testing.T) {
 	l.run(t, "lab", "start", "cp2")
 }
 
-// TestStoppedLabComesBack stops a lab whole and starts it again with its data.
+// TestStoppedLabComesBack stops a lab whole, with a machine that is frozen, and starts it again with its data.
 func TestStoppedLabComesBack(t *testing.T) {
 	afterShared(t)
 	l := ownLab(t, "rest", "--servers", "1", "--workers", "1")
 	l.kubectl(t, "apply", "-f", fileOf(t, endlessJob("w1", 6))) // longer than the server takes to stop
 	l.kubectl(t, "wait", "--for=jsonpath={.status.ready}=1", "job/endless", "--timeout=60s")
 	l.kubectl(t, "create", "configmap", "kept", "--from-literal=k=v")
+	l.run(t, "fault", "pause", "w1")
 	kuorum(t, "down", "--keep", "rest")
 	if r := try(t, "list", "rest", "-o", "json"); !strings.Contains(r.out, `"health": "stopped"`) {
 		t.Errorf("a stopped lab is shown as %s", r.out)
