@@ -266,8 +266,11 @@ func (p *probe) hear(answer <-chan error, lost func()) (spent time.Duration, lat
 		late, err = await(answer, resending)
 	}
 	for late && !p.unheard(raw) {
-		if spent >= limit && start.crowded(moment{time.Now(), p.waiting()}) {
-			limit = min(2*max(limit, spent), most)
+		switch now := (moment{time.Now(), p.waiting()}); {
+		case spent >= limit && start.crowded(now, taken):
+			limit = min(2*spent, most)
+		case start.crowded(now, scarce):
+			limit = max(limit, min(scarceLimit, most))
 		}
 		if limit = max(limit, min(p.earned(start.at), most)); spent >= limit {
 			break

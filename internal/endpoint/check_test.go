@@ -320,6 +320,32 @@ func TestProbeBearsABusyMachine(t *testing.T) {
 	s.thaw()
 }
 
+// TestPingUnderPressure: for how long one is waited for, by the share of time in which processes wait for a processor.
+func TestPingUnderPressure(t *testing.T) {
+	const ms = time.Millisecond
+	for _, c := range []struct {
+		percent       int64
+		slowest, want time.Duration
+		away          bool
+	}{
+		{percent: 70, want: 150 * ms},
+		{percent: 82, want: 600 * ms},
+		{percent: 82, slowest: 300 * ms, want: 900 * ms},
+		{percent: 82, away: true, want: 400 * ms},
+		{percent: 95, want: 3000 * ms},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			p, begun := newProbe(Config{}.withDefaults(), "", &pace{}, func() bool { return true }), time.Now()
+			p.pace.note(c.slowest, begun)
+			p.waiting = func() time.Duration { return time.Duration(int64(time.Since(begun)) * c.percent / 100) }
+			p.unheard = func(net.Conn) bool { return c.away }
+			if _, late, _ := p.hear(nil, func() {}); !late || time.Since(begun) != c.want {
+				t.Errorf("%+v: it is given up after %v", c, time.Since(begun))
+			}
+		})
+	}
+}
+
 // What is answered too late is learnt from.
 func TestProbeLearnsFromLateAnswers(t *testing.T) {
 	a := newAuthority(t)

@@ -34,6 +34,8 @@ const (
 	promptly = 2 * cachePause
 	// taken is the share of time with processes in wait for a processor above which all of them are taken, always.
 	taken = 0.9
+	// scarce is that above which an API server may get none for some tenths of a second, as when a burst begins.
+	scarce = 0.75
 )
 
 // listenIn has a backend checked at once when it stops answering its clients,
@@ -324,16 +326,18 @@ type moment struct {
 // moment is that of now. It costs a look at a file, which is too much for each listenInterval.
 func (p *pool) moment(now time.Time) moment { return moment{now, p.waiting()} }
 
-// crowded tells whether all processors were taken from m until now.
-func (m moment) crowded(now moment) bool {
+// crowded tells whether processes waited for a processor for more than that share of the time from m until now.
+func (m moment) crowded(now moment, share float64) bool {
 	waited := now.waited - m.waited
-	return !m.at.IsZero() && float64(waited) > taken*float64(now.at.Sub(m.at))
+	return !m.at.IsZero() && float64(waited) > share*float64(now.at.Sub(m.at))
 }
 
 const (
 	// leastLimit is how long a backend may owe the answer to a ping where
 	// answers have been quick of late: a frozen one costs its clients that long.
 	leastLimit = 150 * time.Millisecond
+	// scarceLimit takes its place while processors are scarce. A frozen machine is still left within a second.
+	scarceLimit = 4 * leastLimit
 	// slowness is by how much an answer may take longer than the slowest of late
 	// before it is taken for none.
 	slowness = 3

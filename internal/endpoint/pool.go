@@ -208,7 +208,7 @@ func (p *pool) apply(m *member, r result, now time.Time) []event {
 	m.health = m.next(r.verdict, p.cfg.Fall, p.cfg.Rise, now)
 	m.ailing = m.state == Draining && !m.ill.IsZero()
 	judged := p.moment(now)
-	if (r.strained || m.judged.crowded(judged)) && now.Sub(m.since) < borneFor {
+	if (r.strained || m.judged.crowded(judged, taken)) && now.Sub(m.since) < borneFor {
 		// Every server says then at times that its etcd does not answer, and clients would be sent
 		// from one to the next. It counts from when there are processors again.
 		m.ill = time.Time{}
