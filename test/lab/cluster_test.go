@@ -4,6 +4,7 @@ package lab_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"os/exec"
@@ -13,6 +14,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 )
 
 func TestThreeServersAreUp(t *testing.T) {
@@ -63,10 +66,35 @@ func deployHello(t *testing.T, l *lab) {
 		return nil
 	})
 	l.kubectl(t, "apply", "-f", example(t, "hello.yaml"))
-	l.kubectl(t, "rollout", "status", "deployment/hello", "--timeout=60s")
 	t.Cleanup(func() {
 		l.kubectl(t, "delete", "-f", example(t, "hello.yaml"), "--cascade=foreground", "--wait=true", "--timeout=60s") // its pods too: others may have the same names
 	})
+	patiently(t, 2*time.Minute, func() error { return l.spreadHello(t) })
+}
+
+// spreadHello waits for its pods. If a node has two while another has none it deletes one, and says so: the scheduler only
+// prefers to spread them, and may not have heard yet that a taint is gone.
+func (l *lab) spreadHello(t *testing.T) error {
+	t.Helper()
+	l.kubectl(t, "rollout", "status", "deployment/hello", "--timeout=60s")
+	client := l.client(t)
+	nodes, noNodes := client.Nodes().List(t.Context(), metav1.ListOptions{})
+	pods, noPods := client.Pods("default").List(t.Context(), metav1.ListOptions{LabelSelector: "app=hello"})
+	if err := errors.Join(noNodes, noPods); err != nil {
+		return err
+	}
+	taken, spare := map[string]bool{}, ""
+	for _, pod := range pods.Items {
+		if taken[pod.Spec.NodeName] {
+			spare = pod.Name
+		}
+		taken[pod.Spec.NodeName] = true
+	}
+	if spare == "" || len(taken) == len(nodes.Items) {
+		return nil
+	}
+	l.kubectl(t, "delete", "pod", spare, "--timeout=60s")
+	return fmt.Errorf("hello runs on %d of %d nodes", len(taken), len(nodes.Items))
 }
 
 // helloArchive has the application of the README by that name. It is built once for all tests, and none may change it.
