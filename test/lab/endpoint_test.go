@@ -3,12 +3,15 @@
 package lab_test
 
 import (
+	"context"
 	"fmt"
 	"slices"
 	"strings"
 	"sync"
 	"testing"
 	"time"
+
+	"k8s.io/client-go/rest"
 
 	"kuorum/internal/endpoint"
 )
@@ -267,4 +270,41 @@ func TestBalancersSeeAPIServersWork(t *testing.T) {
 			t.Errorf("a balancer may read %s: %q", other, got)
 		}
 	}
+}
+
+// TestClientsReturnToAnAPIServer that is back, though they have connections with the others that work.
+func TestClientsReturnToAnAPIServer(t *testing.T) {
+	l := threeServers(t)
+	t.Cleanup(func() {
+		l.run(t, "fault", "heal", "--all")
+		l.awaitReady(t)
+	})
+	l.run(t, "fault", "pause", "cp2/kube-apiserver")
+	l.awaitLed(t, 2*left, "cp1", "cp3")
+	network := podNetwork(fmt.Sprintf("/proc/%d/ns/net", l.machine(t, "cp1").PID))
+	clients := make([]rest.Interface, 12)
+	for i := range clients {
+		clients[i] = l.clientIn(t, network).RESTClient()
+		eventually(t, left, func() error { _, err := whoAnswers(t.Context(), clients[i]); return err })
+	}
+	l.run(t, "fault", "heal", "--all")
+	l.awaitLed(t, 4*left, "cp1", "cp2", "cp3")
+	returned, asked := map[rest.Interface]bool{}, 0
+	for end := time.Now().Add(time.Minute); len(returned) < len(clients)/3; asked++ {
+		client := clients[asked%len(clients)]
+		server, err := whoAnswers(t.Context(), client)
+		if strings.Contains(server, addressOf("cp2")+":") {
+			returned[client] = true
+		}
+		if time.Now().After(end) {
+			t.Fatalf("after %d requests %d of %d clients have come to cp2; the last answer is %s, %v", asked, len(returned), len(clients), server, err)
+		}
+	}
+	t.Logf("a third of the clients have come to it after %d requests of each", asked/len(clients))
+}
+
+// whoAnswers is a text with the address of the API server that a client is connected with.
+func whoAnswers(ctx context.Context, client rest.Interface) (string, error) {
+	text, err := client.Get().AbsPath("/api").Throttle(nil).Timeout(2 * time.Second).DoRaw(ctx)
+	return string(text), err
 }
