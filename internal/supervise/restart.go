@@ -34,13 +34,13 @@ func (s *Supervisor) Restart(ctx context.Context, name string, between func(cont
 }
 
 // Hold keeps the process of that name from starting until ctx ends, and all others who hold it have let it go. One that runs is ended
-// as by Restart: Hold returns once it is gone, or with an error when ctx ends first. It fails, and does nothing, unless Run runs.
+// as by Restart: Hold returns once it is gone, or with an error when ctx ends first. It fails, and does nothing, while one may run unadopted.
 func (s *Supervisor) Hold(ctx context.Context, name string) error {
 	u := s.unit(name)
 	if u == nil {
 		return fmt.Errorf("cannot hold component %q: there is none of that name", name)
 	}
-	if !s.keeps.Load() {
+	if known, _ := s.running(u); known == nil && !s.keeps.Load() {
 		return fmt.Errorf("cannot hold component %s: it is not supervised now", name)
 	}
 	u.recording.Lock() // a start is over, or will see the hold

@@ -250,7 +250,7 @@ func TestHoldWhatDoesNotRun(t *testing.T) {
 	}
 }
 
-// TestHoldWithoutRun fails: a process may run that nobody has adopted.
+// TestHoldWithoutRun fails until the process is adopted, and does not wait for others to be.
 func TestHoldWithoutRun(t *testing.T) {
 	s, err := New(t.TempDir(), slog.New(slog.DiscardHandler), []Process{{Name: "a", Path: "/fake/a"}})
 	if err != nil {
@@ -258,6 +258,11 @@ func TestHoldWithoutRun(t *testing.T) {
 	}
 	if err := s.Hold(t.Context(), "a"); err == nil {
 		t.Error("it counts as gone")
+	}
+	adopted := &child{handle: &fakeProcess{system: &fakeSystem{}, exited: make(chan struct{})}}
+	s.unit("a").child = adopted
+	if err := s.Hold(t.Context(), "a"); err != nil || !adopted.ended() {
+		t.Errorf("one that is known runs on: %v", err)
 	}
 }
 
