@@ -322,7 +322,7 @@ func TestRemoveHasTheNodeWithdraw(t *testing.T) {
 	}
 }
 
-// TestSlowNodeWithdraws: one that is too late for `kuorum status` is not dead, and its pods end in order.
+// TestSlowNodeWithdraws: one that is too late for `kuorum status` is not dead, and is told before it is removed.
 func TestSlowNodeWithdraws(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, 2)

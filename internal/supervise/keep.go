@@ -74,7 +74,7 @@ func (s *Supervisor) allAdopted(units []*unit) bool {
 
 // ensure sees to it that the unit's present version runs, after those it
 // needs. A start that failed is not an error: nothing runs then, and Message
-// says why. It returns false when ctx is done.
+// says why; nor does anything run of a unit that is held meanwhile. It returns false when ctx is done.
 func (s *Supervisor) ensure(ctx context.Context, u *unit) bool {
 	old, outdated := s.running(u)
 	if old != nil && !outdated {
@@ -203,7 +203,7 @@ func (u *unit) forget(c *child) {
 
 // start starts the unit's program between the two writes of its record, see
 // the package comment. It does not heed any context: once the program runs,
-// the record must follow.
+// the record must follow. A unit that is held is not started.
 func (s *Supervisor) start(u *unit) {
 	u.recording.Lock()
 	defer u.recording.Unlock()

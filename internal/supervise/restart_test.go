@@ -250,7 +250,7 @@ func TestHoldWhatDoesNotRun(t *testing.T) {
 	}
 }
 
-// TestHoldWithoutRun fails until the process is adopted, and does not wait for others to be.
+// TestHoldWithoutRun: Hold fails until the process is adopted, and does not wait for others to be.
 func TestHoldWithoutRun(t *testing.T) {
 	s, err := New(t.TempDir(), slog.New(slog.DiscardHandler), []Process{{Name: "a", Path: "/fake/a"}})
 	if err != nil {

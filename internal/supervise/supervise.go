@@ -154,7 +154,7 @@ type unit struct {
 	held    chan struct{} // not nil while Restart or Hold keeps it from starting; closed then
 	holders int           // how many do
 
-	recording sync.Mutex // of the record on disk: a start and a reload both read and write it
+	recording sync.Mutex // of the record on disk: a start and a reload both read and write it; Hold waits by it for a start
 }
 
 // New makes a supervisor of processes that keeps its records in dir, which

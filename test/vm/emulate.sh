@@ -6,7 +6,7 @@
 #	emulate.sh SCRIPT FILE...
 set -eu -o pipefail
 
-dir=$(mktemp -d /var/tmp/kuorum-vm-XXXXXX) # 2 GB, too much for a tmpfs
+dir=$(mktemp -d /var/tmp/kuorum-vm-XXXXXX) # up to 3 GB, too much for a tmpfs
 trap 'rm -rf "$dir"' EXIT
 trap 'exit 1' INT TERM
 
