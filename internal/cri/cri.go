@@ -3,6 +3,7 @@ package cri
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"fmt"
 	"time"
@@ -38,13 +39,25 @@ func (r *Runtime) Running(ctx context.Context) ([]*Container, error) {
 	return answer.Containers, err
 }
 
-// Address is the first of a sandbox; it is empty for one in the node's network.
-func (r *Runtime) Address(ctx context.Context, sandbox string) (string, error) {
+// Sandbox is that of a Container.
+func (r *Runtime) Sandbox(ctx context.Context, id string) (Sandbox, error) {
 	var answer sandboxResponse
-	if err := r.call(ctx, "PodSandboxStatus", &sandboxRequest{ID: sandbox}, &answer); err != nil || answer.Status == nil || answer.Status.Network == nil {
-		return "", err
+	if err := r.call(ctx, "PodSandboxStatus", &idRequest{ID: id}, &answer); err != nil || answer.Status == nil {
+		return Sandbox{}, err
 	}
-	return answer.Status.Network.IP, nil
+	return Sandbox{Address: cmp.Or(answer.Status.Network, &sandboxNetwork{}).IP, Labels: answer.Status.Labels}, nil
+}
+
+// RemoveSandbox kills what runs in one, and removes it with its containers. The pod's volumes and the files of its logs are kubelet's, and stay.
+func (r *Runtime) RemoveSandbox(ctx context.Context, id string) error {
+	return r.call(ctx, "RemovePodSandbox", &idRequest{ID: id}, &message{})
+}
+
+// Failed tells whether a container has ended with another code than 0.
+func (r *Runtime) Failed(ctx context.Context, id string) (bool, error) {
+	var answer containerResponse
+	err := r.call(ctx, "ContainerStatus", &idRequest{ID: id}, &answer)
+	return answer.Status != nil && answer.Status.Code != 0, err
 }
 
 // Exec runs a command in a container. It fails unless that ends with the code 0.

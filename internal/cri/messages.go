@@ -18,6 +18,12 @@ type Container struct {
 	Annotations map[string]string `protobuf:"bytes,9,rep,name=annotations,proto3" protobuf_key:"bytes,1,opt,name=key,proto3" protobuf_val:"bytes,2,opt,name=value,proto3"`
 }
 
+// Sandbox holds the namespaces of a pod.
+type Sandbox struct {
+	Address string            // the first; empty in the node's network
+	Labels  map[string]string // the pod's, as they were when it began
+}
+
 // running is CONTAINER_RUNNING.
 const running = 1
 
@@ -38,17 +44,30 @@ type (
 	}
 )
 
+// idRequest is about a sandbox, or a container.
+type idRequest struct {
+	message
+	ID string `protobuf:"bytes,1,opt,name=id,proto3"`
+}
+
 type (
-	sandboxRequest struct {
+	containerResponse struct {
 		message
-		ID string `protobuf:"bytes,1,opt,name=pod_sandbox_id,proto3"`
+		Status *containerStatus `protobuf:"bytes,1,opt,name=status,proto3"`
 	}
+	containerStatus struct {
+		Code int32 `protobuf:"varint,7,opt,name=exit_code,proto3"`
+	}
+)
+
+type (
 	sandboxResponse struct {
 		message
 		Status *sandboxStatus `protobuf:"bytes,1,opt,name=status,proto3"`
 	}
 	sandboxStatus struct {
-		Network *sandboxNetwork `protobuf:"bytes,5,opt,name=network,proto3"`
+		Network *sandboxNetwork   `protobuf:"bytes,5,opt,name=network,proto3"`
+		Labels  map[string]string `protobuf:"bytes,7,rep,name=labels,proto3" protobuf_key:"bytes,1,opt,name=key,proto3" protobuf_val:"bytes,2,opt,name=value,proto3"`
 	}
 	sandboxNetwork struct {
 		IP string `protobuf:"bytes,1,opt,name=ip,proto3"`

@@ -91,7 +91,7 @@ func (n Node) target(ctx context.Context, c container, g httpGet) (*url.URL, err
 	if err != nil {
 		return nil, err
 	}
-	own, err := n.Runtime.Address(ctx, c.Sandbox)
+	own, err := n.Runtime.Sandbox(ctx, c.Sandbox)
 	if err != nil {
 		return nil, err
 	}
@@ -100,7 +100,7 @@ func (n Node) target(ctx context.Context, c container, g httpGet) (*url.URL, err
 		path = &url.URL{Path: g.Path}
 	}
 	return &url.URL{
-		Scheme: strings.ToLower(cmp.Or(g.Scheme, "http")), Host: net.JoinHostPort(cmp.Or(g.Host, own, n.Address), strconv.Itoa(port)),
+		Scheme: strings.ToLower(cmp.Or(g.Scheme, "http")), Host: net.JoinHostPort(cmp.Or(g.Host, own.Address, n.Address), strconv.Itoa(port)),
 		Path: path.Path, RawPath: path.RawPath, RawQuery: path.RawQuery,
 	}, nil
 }

@@ -26,6 +26,7 @@ type api struct {
 	specs   map[string]string  // fields of theirs in JSON, by name
 	owners  map[string]string  // the same of their owners
 	refuse  map[string][]error // the next answers to patches, by path
+	hangs   string             // the path whose patches get no answer
 	changes []change           // of the EndpointSlices
 	down    time.Duration      // for so long no API server is ready
 
@@ -53,7 +54,11 @@ func (a *api) List(_ context.Context, path string, item func(json.RawMessage) er
 	return nil
 }
 
-func (a *api) Patch(_ context.Context, path, _, body string) error {
+func (a *api) Patch(ctx context.Context, path, _, body string) error {
+	if path == a.hangs {
+		<-ctx.Done()
+		return ctx.Err()
+	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if errs := a.refuse[path]; len(errs) > 0 {

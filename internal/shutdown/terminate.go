@@ -9,8 +9,6 @@ import (
 	"sync"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
 	"kuorum/internal/cri"
 	"kuorum/internal/kubeapi"
 )
@@ -26,15 +24,17 @@ const (
 	// killPatience is for the runtime to kill one whose time is up.
 	killPatience = 4 * time.Second
 	// terminatePatience is all of that together.
-	terminatePatience = 2*RequestPatience + regularGrace + criticalGrace + 2*(leastGrace+killPatience)
+	terminatePatience = 2*RequestPatience + regularGrace + criticalGrace + 2*(leastGrace+killPatience) + discardPatience
 )
 
 // Runtime has the node's containers; a cri.Runtime is one.
 type Runtime interface {
 	Running(ctx context.Context) ([]*cri.Container, error)
-	Address(ctx context.Context, sandbox string) (string, error)
+	Sandbox(ctx context.Context, id string) (cri.Sandbox, error)
 	Exec(ctx context.Context, id string, command []string) error
 	Stop(ctx context.Context, id string, grace time.Duration) error
+	Failed(ctx context.Context, id string) (bool, error)
+	RemoveSandbox(ctx context.Context, id string) error
 }
 
 // terminate ends the node's containers as kubelet ends those of a pod that is deleted: first the preStop hook, then the stop signal, sidecars
@@ -48,27 +48,6 @@ func (n Node) terminate(ctx context.Context, pods map[kubeapi.Key]pod) error {
 	}
 	first, last := order(running, pods)
 	return errors.Join(n.stopAll(ctx, first, regularGrace), n.stopAll(ctx, last, criticalGrace), n.failJobs(ctx, slices.Concat(first, last), pods))
-}
-
-// failJobs says that the pods of Jobs have failed whose containers were cut short, as those count that are evicted. The next kubelet
-// would take one that has answered its signal with the code 0 for done.
-func (n Node) failJobs(ctx context.Context, ended []container, pods map[kubeapi.Key]pod) error {
-	ctx, cancel := context.WithTimeout(ctx, RequestPatience)
-	defer cancel()
-	failed := `"phase":"Failed","reason":"Terminated",` + conditions(condition{"DisruptionTarget", "True"}, "TerminationByKubelet")
-	var marking errgroup.Group
-	marking.SetLimit(atOnce)
-	for key, p := range pods {
-		worked := slices.ContainsFunc(ended, func(c container) bool { return c.pod() == key && c.turn == 0 })
-		if worked && slices.Contains(p.Metadata.OwnerReferences, owner{"batch/v1", "Job"}) {
-			fail := func() error { return n.report(ctx, p.path(), failed) }
-			marking.Go(func() error { return n.insist(ctx, fail) })
-		}
-	}
-	if err := marking.Wait(); err != nil {
-		return fmt.Errorf("a Job that was cut short may count as done: %w", err)
-	}
-	return nil
 }
 
 // spec is what counts here of a PodSpec (v1), and is not noted with its containers.

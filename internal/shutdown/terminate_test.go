@@ -36,11 +36,14 @@ type runtime struct {
 	processes []process
 	address   string
 	ports     string
-	hangs     string // the method that never answers
+	labels    map[string]map[string]string // by pod
+	failing   []string                     // the processes that end with another code than 0
+	hangs     string                       // the method that never answers
 
-	begun time.Time
-	mu    sync.Mutex
-	did   []string
+	begun   time.Time
+	mu      sync.Mutex
+	did     []string
+	removed []string // sandboxes
 }
 
 func (r *runtime) note(what, id string) {
@@ -73,7 +76,23 @@ func (r *runtime) Running(ctx context.Context) (all []*cri.Container, err error)
 	return all, r.hang(ctx, "Running")
 }
 
-func (r *runtime) Address(context.Context, string) (string, error) { return r.address, nil }
+func (r *runtime) Sandbox(ctx context.Context, id string) (cri.Sandbox, error) {
+	return cri.Sandbox{Address: r.address, Labels: r.labels[id]}, ctx.Err()
+}
+
+func (r *runtime) Failed(ctx context.Context, id string) (bool, error) {
+	return slices.Contains(r.failing, id), ctx.Err()
+}
+
+func (r *runtime) RemoveSandbox(ctx context.Context, id string) error {
+	if err := r.hang(ctx, "RemoveSandbox"); err != nil {
+		return err
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.removed = append(r.removed, id)
+	return nil
+}
 
 func (r *runtime) Exec(ctx context.Context, id string, command []string) error {
 	r.note("hook", id)
@@ -158,42 +177,6 @@ func TestTerminate(t *testing.T) {
 			})
 		})
 	}
-}
-
-func TestOnlyJobsThatWereAtWorkFail(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		const job = `{"apiVersion":"batch/v1","kind":"Job"}`
-		a := &api{
-			pods:    map[string]string{"works": "False", "done": "False", "web": "False"},
-			owners:  map[string]string{"works": job, "done": job, "web": `{"apiVersion":"apps/v1","kind":"ReplicaSet"}`},
-			specs:   map[string]string{"done": `"initContainers":[{"name":"proxy","restartPolicy":"Always"}]`},
-			changes: []change{{Event: kubeapi.Event{Kind: kubeapi.Synced}}},
-		}
-		n := a.node()
-		n.Runtime = &runtime{processes: []process{{id: "works/a"}, {id: "works/b"}, {id: "done/proxy"}, {id: "web/x"}}}
-		checkEnd(t, n.ShutDown, spread, "")
-		if diff := cmp.Diff([]string{"/api/v1/nodes/w1/status", "/api/v1/namespaces/shop/pods/works/status"}, a.patched); diff != "" {
-			t.Error(diff)
-		}
-	})
-}
-
-func TestJobFailsThoughAConnectionEnds(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		const status = "/api/v1/namespaces/shop/pods/works/status"
-		a := &api{
-			pods:    map[string]string{"works": "False"},
-			owners:  map[string]string{"works": `{"apiVersion":"batch/v1","kind":"Job"}`},
-			refuse:  map[string][]error{status: {errors.New("connection reset")}},
-			changes: []change{{Event: kubeapi.Event{Kind: kubeapi.Synced}}},
-		}
-		n := a.node()
-		n.Runtime = &runtime{processes: []process{{id: "works/a"}}}
-		checkEnd(t, n.ShutDown, spread+tryAgain, "")
-		if !slices.Contains(a.patched, status) {
-			t.Errorf("only %q are marked", a.patched)
-		}
-	})
 }
 
 // TestHookByHTTP has Kubernetes' own types write the hooks.
