@@ -57,9 +57,13 @@ var errSilent = errors.New("the API server is silent")
 // A query in path, such as a fieldSelector, chooses a part of the collection.
 // Calls of heed follow each other; it should not block. Whatever fails is tried again.
 func (c *Client) Follow(ctx context.Context, path string, heed func(Event)) {
-	f := follower{Client: c, path: path, heed: heed}
+	f := follower{Client: c, path: path, heed: heed, limit: pageSize}
 	for failures := 0; ctx.Err() == nil; {
+		resumes := f.version != ""
 		err := f.once(ctx)
+		if resumes && f.version == "" { // the API is there, and has forgotten that version: so a long outage ends
+			failures = 0
+		}
 		failures++
 		f.unheard++
 		if err == nil {
@@ -99,6 +103,7 @@ type follower struct {
 	path    string
 	heed    func(Event)
 	version string // what it has told so far; empty: it must list
+	limit   int    // of objects on a page
 	unheard int    // failures since it was Synced, however briefly
 }
 
@@ -133,9 +138,9 @@ func (f *follower) list(ctx context.Context) (err error) {
 }
 
 // List hands over what is in the collection at path, one object after the other: however large all of them are together.
-// An object is valid until item returns, whose error ends the list.
+// An object is valid until item returns, whose error ends the list. The client's patience is for each object.
 func (c *Client) List(ctx context.Context, path string, item func(json.RawMessage) error) error {
-	f := follower{Client: c, path: path}
+	f := follower{Client: c, path: path, limit: pageSize}
 	if _, err := f.pages(ctx, item); err != nil {
 		return fmt.Errorf("cannot list %s: %w", path, err)
 	}
@@ -144,22 +149,68 @@ func (c *Client) List(ctx context.Context, path string, item func(json.RawMessag
 
 // pages returns the version of what it has handed over.
 func (f *follower) pages(ctx context.Context, item func(json.RawMessage) error) (version string, err error) {
-	query := url.Values{"limit": {strconv.Itoa(pageSize)}}
+	query := url.Values{"limit": {strconv.Itoa(f.limit)}}
 	for {
-		body, err := f.open(ctx, f.http, request{method: http.MethodGet, path: f.with(query)})
-		if err != nil {
-			return "", err
+		page, err := f.page(ctx, query, item)
+		if errors.Is(err, errExpired) { // so many pages take too long
+			f.limit = min(2*f.limit, pageSize)
 		}
-		page, err := readList(body, item)
-		body.Close()
 		if err != nil {
 			return "", err
 		}
 		if page.Metadata.Continue == "" {
+			f.limit = pageSize
 			return page.Metadata.ResourceVersion, nil
 		}
 		query.Set("continue", page.Metadata.Continue)
 	}
+}
+
+// page may take as long as objects come: whoever may make any can make each weigh megabytes. But an API server
+// ends an answer after a minute, so after a long one that fails pages have half of what it has brought.
+func (f *follower) page(ctx context.Context, query url.Values, item func(json.RawMessage) error) (head, error) {
+	answer, err := f.stream(ctx, query)
+	if err != nil {
+		return head{}, err
+	}
+	defer answer.close()
+	began, long, brought := time.Now(), false, 0
+	page, err := readList(answer.body, func(object json.RawMessage) error {
+		answer.silence.Reset(f.http.Timeout)
+		long, brought = time.Since(began) > f.http.Timeout, brought+1
+		return item(object)
+	})
+	if err != nil && long {
+		f.limit = max(brought/2, 1)
+	}
+	return page, err
+}
+
+// stream is an answer that may take long. To read it fails when silence has run out, which is set to the client's patience at first.
+type stream struct {
+	body    io.ReadCloser
+	silence *time.Timer
+	cancel  context.CancelCauseFunc
+}
+
+// stream asks for the collection. The caller closes the result.
+func (f *follower) stream(ctx context.Context, query url.Values) (stream, error) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	silence := time.AfterFunc(f.http.Timeout, func() { cancel(errSilent) })
+	endless := &http.Client{Transport: f.http.Transport}
+	body, err := f.open(ctx, endless, request{method: http.MethodGet, path: f.with(query)})
+	if err != nil {
+		silence.Stop()
+		cancel(nil)
+		return stream{}, err
+	}
+	return stream{body, silence, cancel}, nil
+}
+
+func (s stream) close() {
+	s.body.Close()
+	s.silence.Stop()
+	s.cancel(nil)
 }
 
 func (f *follower) put(object json.RawMessage) error {
@@ -178,28 +229,22 @@ func (f *follower) tell(kind EventKind, object json.RawMessage) (version string,
 
 // watch tells changes until the connection ends. It fails unless that has lasted.
 func (f *follower) watch(ctx context.Context) error {
-	ctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
-	silence := time.AfterFunc(f.http.Timeout, func() { cancel(errSilent) })
-	defer silence.Stop()
-	query := url.Values{
+	answer, err := f.stream(ctx, url.Values{
 		"watch": {"true"}, "allowWatchBookmarks": {"true"},
 		"timeoutSeconds": {strconv.Itoa(int(watchFor.Seconds()))}, "resourceVersion": {f.version},
-	}
-	endless := &http.Client{Transport: f.http.Transport}
-	body, err := f.open(ctx, endless, request{method: http.MethodGet, path: f.with(query)})
+	})
 	if errors.Is(err, errExpired) {
 		f.version = ""
 	}
 	if err != nil {
 		return err
 	}
-	defer body.Close()
-	silence.Reset(watchFor + f.http.Timeout)
+	defer answer.close()
+	answer.silence.Reset(watchFor + f.http.Timeout)
 	f.unheard = 0
 	f.heed(Event{Kind: Synced})
 	began := time.Now()
-	if err := f.changes(body); time.Since(began) < calm {
+	if err := f.changes(answer.body); time.Since(began) < calm {
 		return err
 	}
 	return nil

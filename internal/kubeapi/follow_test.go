@@ -101,6 +101,18 @@ func cuts(text string) http.HandlerFunc {
 	}
 }
 
+// trickles is a list of which an item comes every 2 s.
+func trickles(end string, names ...string) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		before := `{"metadata":{"resourceVersion":"7"},"items":[`
+		for _, name := range names {
+			stays(before+item(name, "3"), 2*time.Second)(w, r)
+			before = ","
+		}
+		fmt.Fprint(w, end)
+	}
+}
+
 func item(name, version string) string {
 	return fmt.Sprintf(`{"metadata":{"name":%q,"resourceVersion":%q}}`, name, version)
 }
@@ -145,6 +157,14 @@ func TestFollow(t *testing.T) {
 			[]http.HandlerFunc{cuts(`{"metadata":{"resourceVersion":"7"},"items":[` + item("a", "3") + ","), list("8", item("b", "4"))},
 			"begun, put a, begun, put b", "0s list 500, 100ms list 500, 100ms watch 8",
 		},
+		"a page takes as long as objects come": {
+			[]http.HandlerFunc{trickles("]}", "a", "b", "c", "d")},
+			"begun, put a, put b, put c, put d", "0s list 500, 8s watch 7",
+		},
+		"after one that the server has found too long that list has smaller ones": {
+			[]http.HandlerFunc{trickles("", "a", "b", "c", "d"), list("8"), refuses(http.StatusGone, tooOld)},
+			"begun, put a, put b, put c, put d, begun, failed the resource version is too old, begun", "0s list 500, 8.1s list 2, 8.1s watch 8, 8.3s list 500",
+		},
 		"a page that has expired": {
 			[]http.HandlerFunc{says(`{"metadata":{"resourceVersion":"7","continue":"more"},"items":[` + item("a", "3") + `]}`), refuses(http.StatusGone, tooOld), list("9")},
 			"begun, put a, begun", "0s list 500, 0s list 500 more, 100ms list 500, 100ms watch 9",
@@ -165,7 +185,7 @@ func TestFollow(t *testing.T) {
 		"an outage that goes on after a short watch is told again": {
 			[]http.HandlerFunc{list("7"), refuses(503, "no"), refuses(503, "no"), says(`{"type":"ERROR","object":` + tooOld + `}`), refuses(503, "not yet"), list("9")},
 			"begun, failed 503 Service Unavailable: no, synced, begun, failed 503 Service Unavailable: not yet, begun",
-			"0s list 500, 0s watch 7, 100ms watch 7, 300ms watch 7, 700ms list 500, 1.5s list 500, 1.5s watch 9",
+			"0s list 500, 0s watch 7, 100ms watch 7, 300ms watch 7, 400ms list 500, 600ms list 500, 600ms watch 9",
 		},
 		"no list": {
 			[]http.HandlerFunc{says(`["a"]`), says(`{}`), says("ok"), list("7")},
