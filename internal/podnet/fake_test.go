@@ -111,6 +111,17 @@ func (c *fakeCluster) list(path string) {
 	heed(kubeapi.Event{Kind: kubeapi.Synced})
 }
 
+func (c *fakeCluster) tell(path string, e kubeapi.Event) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.heeds[path](e)
+}
+
+// failure breaks a watch, until the next list.
+func failure(why string) kubeapi.Event {
+	return kubeapi.Event{Kind: kubeapi.Failed, Err: errors.New(why)}
+}
+
 func (c *fakeCluster) Follow(ctx context.Context, path string, heed func(kubeapi.Event)) {
 	c.mu.Lock()
 	c.heeds[path] = heed
@@ -232,6 +243,8 @@ func (m *machine) lacks(rules lines) bool {
 	m.looks++
 	return m.rules != string(rules)
 }
+
+func (m *machine) empty() bool { return !m.lacks("") }
 
 func (m *machine) has(t *testing.T, want string) {
 	t.Helper()

@@ -1,6 +1,7 @@
 package podnet
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -196,7 +197,7 @@ func (k *Keeper) await(ctx context.Context, box Sandbox) error {
 	k.poke()
 	for {
 		k.mu.Lock()
-		why, news := k.missing(box), k.news
+		why, news := cmp.Or(k.doubt.about(box), k.missing(box)), k.news
 		k.mu.Unlock()
 		if why == nil {
 			return nil

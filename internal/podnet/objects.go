@@ -29,6 +29,7 @@ func follow[T any](ctx context.Context, k *Keeper, path string, into *kubeapi.St
 		if into.Heed(e, read) {
 			k.poke()
 		}
+		k.doubt.note(&k.policies)
 		if before == nil && into.Failed != nil {
 			k.Log.Info("the NetworkPolicies here stay as they are for now, will try again", "reason", into.Failed)
 		}
@@ -112,8 +113,8 @@ type container struct {
 // to a pod that exists, which would then pass for another one, without policies.
 const mirrorOf = "kubernetes.io/config.mirror"
 
-// readPod returns nothing for pods that policies do not know: those that have ended, and those
-// that use the network of their node.
+// readPod returns nothing for pods that policies do not know: those that have ended, those
+// that use the network of their node, and those elsewhere that have no address.
 func (k *Keeper) readPod(object []byte) (*pod, error) {
 	var from struct {
 		Metadata struct {
@@ -133,7 +134,8 @@ func (k *Keeper) readPod(object []byte) (*pod, error) {
 	if err := json.Unmarshal(object, &from); err != nil {
 		return nil, err
 	}
-	if from.Spec.HostNetwork || from.Status.Phase == "Succeeded" || from.Status.Phase == "Failed" {
+	unborn := from.Spec.NodeName != k.Node && from.Status.PodIP == ""
+	if unborn || from.Spec.HostNetwork || from.Status.Phase == "Succeeded" || from.Status.Phase == "Failed" {
 		return nil, nil //nolint:nilnil // nothing is to be kept
 	}
 	p := &pod{Pod: netpolicy.Pod{

@@ -12,7 +12,6 @@ import (
 	"fmt"
 	"log/slog"
 	"net/netip"
-	"slices"
 	"sync"
 	"time"
 
@@ -28,7 +27,6 @@ const (
 	again           = 250 * time.Millisecond
 	failing         = 10 * time.Second // at most, after an error
 	reconsiderEvery = time.Minute      // a policy that the kernel has not taken
-	deafAfter       = time.Minute      // without news from the API until that is worth telling
 )
 
 // API tells of a collection as kubeapi.Client.Follow does, and takes Events.
@@ -54,9 +52,10 @@ type Config struct {
 // Keeper keeps the policies of one machine.
 type Keeper struct {
 	Config
-	kernel kernel
-	forget func(...netip.Addr) error // the connections of these addresses
-	wake   chan struct{}             // one waits there when something has changed
+	kernel     kernel
+	forget     func(...netip.Addr) error // the connections of these addresses
+	wake       chan struct{}             // one waits there when something has changed
+	checkpoint checkpoint                // for keep alone
 
 	mu         sync.Mutex
 	ranges     kubeapi.Store[[]netip.Prefix] // of this node
@@ -70,6 +69,7 @@ type Keeper struct {
 	telling    sync.WaitGroup                   // Events about them
 	failed     error                            // why the kernel has other rules than it should
 	deaf       deafness
+	doubt      doubt
 	news       chan struct{} // closed and replaced when it has been aligned, or that has failed
 }
 
@@ -81,6 +81,8 @@ type kernel interface {
 	try(w netpolicy.World) error
 	// lost tells whether somebody has removed any of what was put; the next put brings all of it back.
 	lost() bool
+	// empty tells whether there are surely no rules, whoever had put them.
+	empty() bool
 }
 
 // New makes a Keeper that Run starts.
@@ -91,7 +93,8 @@ func New(c Config) *Keeper {
 	}
 	return &Keeper{
 		Config: c, balancer: c.Balancer(), kernel: rules, forget: host.ForgetConnections, arriving: map[Sandbox]bool{}, refused: map[kubeapi.Key]refusal{},
-		wake: make(chan struct{}, 1), news: make(chan struct{}),
+		wake: make(chan struct{}, 1), news: make(chan struct{}), doubt: doubt{asked: map[Sandbox]time.Time{}},
+		checkpoint: checkpoint{path: string(c.Gate) + ".json", log: c.Log},
 	}
 }
 
@@ -126,47 +129,6 @@ func (k *Keeper) Err() error {
 	return cmp.Or(k.failed, k.deaf.held, k.shutErr())
 }
 
-// deafness is a time in which the API does not tell of all that policies speak of. It matters to new pods
-// only: the kernel has the policies of the others.
-type deafness struct {
-	since  time.Time // zero: it tells
-	before []Sandbox // the pods that were here then
-	held   error     // why others wait, or should have
-}
-
-// hear keeps deaf as things are now.
-func (k *Keeper) hear() {
-	boxes, _ := k.Gate.read() // align tells of the error
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	var why error
-	switch {
-	case k.policies.Failed != nil:
-		why = unheard("NetworkPolicies", k.policies.Failed)
-	case k.pods.Failed != nil:
-		why = unheard("pods", k.pods.Failed)
-	case k.namespaces.Failed != nil:
-		why = unheard("namespaces", k.namespaces.Failed)
-	default:
-		k.deaf = deafness{}
-		return
-	}
-	if k.deaf.since.IsZero() {
-		k.deaf = deafness{since: time.Now(), before: boxes}
-	}
-	for _, box := range boxes {
-		if time.Since(k.deaf.since) < deafAfter || slices.Contains(k.deaf.before, box) {
-			continue
-		}
-		switch {
-		case k.missing(box) != nil:
-			k.deaf.held = fmt.Errorf("new pods wait: %w", why)
-		case k.policies.Failed != nil:
-			k.deaf.held = fmt.Errorf("pods have started with NetworkPolicies that may be out of date: %w", why)
-		}
-	}
-}
-
 // poke has keep align the kernel soon.
 func (k *Keeper) poke() {
 	select {
@@ -180,6 +142,8 @@ func (k *Keeper) keep(ctx context.Context) {
 	var following sync.WaitGroup
 	defer following.Wait()
 	defer k.telling.Wait()
+	k.checkpoint.inherit()
+	defer k.checkpoint.save()
 	following.Go(func() { follow(ctx, k, nodePath(k.Node), &k.ranges, readRanges) })
 	following.Go(func() { follow(ctx, k, policiesPath, &k.policies, readPolicy) })
 	peers := peers{Keeper: k}
@@ -221,8 +185,10 @@ func (k *Keeper) keep(ctx context.Context) {
 // look finds the changes that nobody tells of.
 func (k *Keeper) look() {
 	k.hear()
-	if k.kernel.lost() {
+	k.checkpoint.save()
+	if k.kernel.lost() || k.checkpoint.inherited != nil && k.kernel.empty() {
 		k.Log.Warn("somebody has removed rules of the NetworkPolicies, they are loaded again")
+		k.checkpoint.restore(k.kernel)
 		k.poke()
 	}
 	k.mu.Lock()
@@ -245,6 +211,7 @@ func (k *Keeper) align(ctx context.Context) (ok bool) {
 		err = k.load(ctx, world)
 	}
 	if err == nil {
+		k.checkpoint.note(world)
 		err = k.forgetFormer(here)
 	}
 	if ctx.Err() != nil {

@@ -205,9 +205,7 @@ func TestNewPodWaitsForItsPolicies(t *testing.T) {
 			}
 		}
 		refused("has not told this machine's agent of its NetworkPolicies yet")
-		c.mu.Lock()
-		c.heeds[policiesPath](kubeapi.Event{Kind: kubeapi.Failed, Err: errors.New("connection refused")})
-		c.mu.Unlock()
+		c.tell(policiesPath, failure("connection refused"))
 		refused("connection refused")
 
 		c.list(policiesPath)
@@ -376,6 +374,7 @@ func TestReadPod(t *testing.T) {
 		"from a file of kubelet":  {mirror, &pod{uid: "kubelet", Pod: netpolicy.Pod{Namespace: "default", Name: "m", Labels: map[string]string{"app": "m"}, Here: true}}},
 		"that says it is another": {sly, &pod{uid: "u", Pod: netpolicy.Pod{Namespace: "default", Name: "s", Labels: map[string]string{"app": "s"}, Here: true}}},
 		"with its node's network": {host, nil},
+		"that no machine has":     {newPod("p", "u", "", ""), nil},
 		"that has ended":          {over, nil},
 	} {
 		t.Run(name, func(t *testing.T) {

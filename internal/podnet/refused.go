@@ -31,7 +31,7 @@ func shut(p netpolicy.Policy) netpolicy.Policy {
 }
 
 // load has the kernel keep the policies of w, which are those that are known. When it refuses them
-// all because of some, these are shut from now on, and an Event says so.
+// all because of some, these are shut from now on, in w too, and an Event says so.
 func (k *Keeper) load(ctx context.Context, w netpolicy.World) error {
 	err := k.kernel.put(w)
 	if err == nil || ctx.Err() != nil {

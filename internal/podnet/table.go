@@ -2,6 +2,7 @@ package podnet
 
 import (
 	"errors"
+	"slices"
 
 	"kuorum/internal/netpolicy"
 )
@@ -36,6 +37,8 @@ func (f families) lost() (any bool) {
 	return any
 }
 
+func (f families) empty() bool { return slices.ContainsFunc(f, kernel.empty) }
+
 func rulesOf(f netpolicy.Family) kernel { return &table[netpolicy.Rules]{loader: netlink{f}} }
 
 // loader makes rules, and brings them to the kernel. They are netpolicy.Rules but for tests.
@@ -46,6 +49,7 @@ type loader[R any] interface {
 	try(rules R) error
 	// lacks tells whether some of the rules have surely gone.
 	lacks(rules R) bool
+	empty() bool
 }
 
 // netlink is the loader of a family's table in this machine's kernel.
@@ -63,6 +67,11 @@ func (netlink) try(r netpolicy.Rules) error               { return r.Whole().Try
 func (n netlink) lacks(r netpolicy.Rules) bool {
 	uses, err := n.family.Table().Uses(0)
 	return err == nil && uses < r.Uses()
+}
+
+func (n netlink) empty() bool {
+	uses, err := n.family.Table().Uses(0)
+	return err == nil && uses == 0
 }
 
 // table is one of ours in the kernel.
@@ -90,6 +99,8 @@ func (t *table[R]) put(w netpolicy.World) error {
 }
 
 func (t *table[R]) try(w netpolicy.World) error { return t.loader.try(t.loader.compile(w, t.has)) }
+
+func (t *table[R]) empty() bool { return t.loader.empty() }
 
 func (t *table[R]) lost() bool {
 	if !t.sure || !t.any || !t.loader.lacks(t.has) {

@@ -57,7 +57,7 @@ func (k *Keeper) world(boxes []Sandbox) (w netpolicy.World, here map[Sandbox]net
 		}
 	}
 	w.Pods = append(w.Pods, dnsServer(k.DNS))
-	return w, here, true
+	return w.Lean(), here, true
 }
 
 // inside says which pod is in each sandbox, with the address that it has there. One whose object has gone is as it was last:
