@@ -44,6 +44,7 @@ type Watch struct {
 	mu      sync.Mutex
 	status  cluster.VIPStatus
 	changes []cluster.VIPChange // nil until the book was read
+	written int                 // how many of them the book has
 	leaving int                 // orders to leave it to others that have not ended
 	last    Handover            // the last one that concerned this machine
 	lastAt  time.Time           // when it was heard of
@@ -62,7 +63,7 @@ func (w *Watch) Run(ctx context.Context) {
 	defer tick.Stop()
 	problem := ""
 	for {
-		err := w.look(ctx)
+		err := errors.Join(w.look(ctx), w.write())
 		if err != nil && err.Error() != problem && ctx.Err() == nil {
 			w.Log.Error("who holds the virtual IP is not written down, will try again", "error", err)
 		}
@@ -99,8 +100,9 @@ func (w *Watch) queue() chan func(context.Context) {
 // Status is how it is at this moment. It blocks until Reaches has answered.
 func (w *Watch) Status(ctx context.Context) cluster.VIPStatus {
 	if err := w.look(ctx); err != nil {
-		return w.unwritten(err)
+		return w.unread(err)
 	}
+	_ = w.write() // Run tells of it; a full disk keeps nobody from holding the address
 	impaired := w.Reaches(ctx) != nil
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -109,9 +111,8 @@ func (w *Watch) Status(ctx context.Context) cluster.VIPStatus {
 	return s
 }
 
-// unwritten is what can be told when nothing can be written down, on a full disk perhaps: the address may have to
-// leave just that machine.
-func (w *Watch) unwritten(why error) cluster.VIPStatus {
+// unread is what can be told when the book cannot be read: the address may have to leave just that machine.
+func (w *Watch) unread(why error) cluster.VIPStatus {
 	s := cluster.VIPStatus{Address: w.Router.Address.String(), Error: why.Error()}
 	if now, err := w.state(); err == nil {
 		s.State = now
@@ -131,7 +132,7 @@ func (w *Watch) state() (string, error) {
 	return cluster.VIPBackup, err
 }
 
-// look compares what is with what is written down.
+// look compares what is with what was.
 func (w *Watch) look(ctx context.Context) error {
 	w.mu.Lock() // what is seen later is written down later
 	defer w.mu.Unlock()
@@ -144,12 +145,9 @@ func (w *Watch) look(ctx context.Context) error {
 			w.changes = nil
 			return err
 		}
-		w.changes = append([]cluster.VIPChange{}, w.changes...)
+		w.changes, w.written = append([]cluster.VIPChange{}, w.changes...), len(w.changes)
 	}
 	if c, news := w.change(ctx, now, time.Now()); news {
-		if err := w.Book.Add(c); err != nil {
-			return err
-		}
 		w.changes = append(w.changes, c)
 		w.Log.Info("the virtual IP", "is", c.To, "before", c.From, "reason", c.Reason)
 	}
@@ -157,7 +155,19 @@ func (w *Watch) look(ctx context.Context) error {
 	return nil
 }
 
-// change is the difference between what is written down and what is.
+// write adds to the book what it lacks.
+func (w *Watch) write() error {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for ; w.written < len(w.changes); w.written++ {
+		if err := w.Book.Add(w.changes[w.written]); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// change is the difference between what was and what is.
 func (w *Watch) change(ctx context.Context, to string, now time.Time) (cluster.VIPChange, bool) {
 	c := cluster.VIPChange{At: now.UTC(), From: cluster.VIPBackup, To: to}
 	here := to == cluster.VIPActive
@@ -175,8 +185,8 @@ func (w *Watch) change(ctx context.Context, to string, now time.Time) (cluster.V
 		}
 	case here:
 		c.Reason = "keepalived has taken it"
-	case first:
-		c.Reason = "keepalived waits for it"
+	case w.status.State == "": // the first look: if it was here before, it has not left now, and who took it knows when
+		c.From, c.Reason = cluster.VIPBackup, "keepalived waits for it"
 	default:
 		c.Reason = "keepalived has given it up"
 		if err := w.Reaches(ctx); err != nil {

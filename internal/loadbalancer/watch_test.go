@@ -126,14 +126,35 @@ func TestWatchGoesOn(t *testing.T) {
 	if s := next.Status(t.Context()); s.State != cluster.VIPActive || !s.Since.Equal(before.Since) || len(m.book.changes) != 1 {
 		t.Errorf("it was %+v and is %+v", before, s)
 	}
+}
+
+// TestFullDiskHidesNoHolder: an error in the status would count as a machine that cannot have the address.
+func TestFullDiskHidesNoHolder(t *testing.T) {
+	t.Parallel()
+	m := newMachine(t)
 	m.book.err = errors.New("no room")
-	next.here = false
-	if s := next.Status(t.Context()); !strings.Contains(s.Error, "no room") || s.State != cluster.VIPBackup {
-		t.Errorf("with a full disk it says %+v", s)
+	for _, want := range []string{cluster.VIPActive, cluster.VIPBackup} {
+		m.here = want == cluster.VIPActive
+		if s := m.Status(t.Context()); s.Error != "" || s.State != want {
+			t.Errorf("it is %s, and says %+v", want, s)
+		}
 	}
 	m.book.err = nil
-	if s := next.Status(t.Context()); s.State != cluster.VIPBackup || len(m.book.changes) != 2 {
-		t.Errorf("with room again it says %+v", s)
+	m.Status(t.Context())
+	if got := m.reasons(); !slices.Equal(got, []string{"backup|active|keepalived has taken it|", "active|backup|keepalived has given it up|"}) {
+		t.Errorf("with room again the book has %q", got)
+	}
+}
+
+// TestBootIsNoMove: the address has left hours ago, and not because HAProxy is only just starting.
+func TestBootIsNoMove(t *testing.T) {
+	t.Parallel()
+	m := newMachine(t)
+	m.book.changes = []cluster.VIPChange{{From: cluster.VIPBackup, To: cluster.VIPActive}}
+	m.haproxy.Store(new(errors.New("connection refused")))
+	m.Status(t.Context())
+	if got := m.reasons(); !slices.Equal(got[1:], []string{"backup|backup|keepalived waits for it|"}) {
+		t.Errorf("written down is %q", got)
 	}
 }
 
