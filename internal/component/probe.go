@@ -10,7 +10,10 @@ import (
 	"net"
 	"net/http"
 	"os"
+	"strconv"
 	"strings"
+
+	"kuorum/internal/host"
 )
 
 // httpReady probes url: status 200 is ready. Connections are not kept, so
@@ -93,5 +96,19 @@ func fileReady(path string) func(context.Context) error {
 	return func(context.Context) error {
 		_, err := os.Stat(path)
 		return err
+	}
+}
+
+// processReady probes that the process whose number is in the file at path is there, and not stopped. It is for a program that answers nobody.
+func processReady(path string) func(context.Context) error {
+	return func(context.Context) error {
+		text, err := os.ReadFile(path)
+		if err != nil {
+			return err
+		}
+		if pid, err := strconv.Atoi(strings.TrimSpace(string(text))); err != nil || host.Stopped(pid) {
+			return fmt.Errorf("the process that %s names stands still, or has gone", path)
+		}
+		return nil
 	}
 }

@@ -24,6 +24,7 @@ func TestHAProxyEndpoint(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Run("moves by order", l.movesAmongBalancers)
+	t.Run("but not to a keepalived that stands still", l.avoidsFrozenKeepalived)
 	for _, what := range []string{"vip/haproxy", "vip/keepalived", "vip"} {
 		t.Run("loses "+what, func(t *testing.T) { l.losesBalancer(t, what) })
 	}
@@ -103,6 +104,19 @@ func (l *lab) movesAmongBalancers(t *testing.T) {
 	if r := try(t, "-c", l.name, "leader", "move", "vip", "cp1"); r.code != 2 || !strings.Contains(r.talk, "lb1, lb2") {
 		t.Errorf("moving it to a server ends with %d: %s", r.code, r.talk)
 	}
+}
+
+func (l *lab) avoidsFrozenKeepalived(t *testing.T) {
+	standby := otherBalancer(l.holder(t, balancers()...))
+	frozen := l.fault(t, "pause", standby+"/keepalived")
+	defer l.calm(t)
+	defer l.run(t, "fault", "heal", frozen.ID)
+	eventually(t, 15*time.Second, func() error {
+		if r := try(t, "-c", l.name, "leader", "move", "vip", standby); r.code != 5 || !strings.Contains(r.talk, "keepalived of "+standby+" does not run") {
+			return fmt.Errorf("a move there ends with %d: %s", r.code, r.talk)
+		}
+		return nil
+	})
 }
 
 // losesBalancer takes a program, or all, from the balancer that has the address.
