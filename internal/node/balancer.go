@@ -319,19 +319,25 @@ func judge(c component.Component) error {
 		if !f.Reload {
 			continue
 		}
-		tried := f.Path + ".new"
-		if err := host.WriteFile(tried, f.Data, f.Mode); err != nil {
-			return err
-		}
-		limited, cancel := context.WithTimeout(context.Background(), judgeTime)
-		said, err := exec.CommandContext(limited, c.Reload.Check[0], append(slices.Clone(c.Reload.Check[1:]), tried)...).CombinedOutput()
-		cancel()
-		err = errors.Join(err, os.Remove(tried))
-		if err != nil {
+		if said, err := checkFile(c.Reload.Check, f); err != nil {
 			return fmt.Errorf("%s does not take the new %s, and goes on with the one before: %w: %s", c.Name, f.Path, err, bytes.TrimSpace(said))
 		}
 	}
 	return nil
+}
+
+// checkFile runs a command with a copy of the file, or with itself if it is in place: that needs no room on the disk.
+func checkFile(command []string, f component.File) (said []byte, err error) {
+	if has, _ := os.ReadFile(f.Path); !bytes.Equal(has, f.Data) {
+		f.Path += ".new"
+		if err := host.WriteFile(f.Path, f.Data, f.Mode); err != nil {
+			return nil, err
+		}
+		defer func() { err = errors.Join(err, os.Remove(f.Path)) }()
+	}
+	limited, cancel := context.WithTimeout(context.Background(), judgeTime)
+	defer cancel()
+	return exec.CommandContext(limited, command[0], append(slices.Clone(command[1:]), f.Path)...).CombinedOutput()
 }
 
 // rewrite writes the files of a component, and has its program read them again if it must

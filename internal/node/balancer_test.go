@@ -352,3 +352,17 @@ func TestFileThatIsTakenLater(t *testing.T) {
 	}
 	reads("new")
 }
+
+// TestSameFileNeedsNoRoom: one that a new agent cannot judge is read again, which leaves HAProxy's clients to a worker without checks.
+func TestSameFileNeedsNoRoom(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "file")
+	c := component.Component{
+		Name: "haproxy", Files: []component.File{{Path: file, Data: []byte("same"), Mode: 0o600, Reload: true}},
+		Reload: component.Reload{Signal: syscall.SIGUSR2, Check: []string{"/bin/cat"}},
+	}
+	a := &Agent{options: Options{Log: slog.New(slog.DiscardHandler)}, loaded: map[string]string{}}
+	noRoom := os.MkdirAll(file+".new/taken", 0o700)
+	if err := errors.Join(noRoom, writeFiles(c), a.rewrite(c)); err != nil || a.loaded[c.Name] != c.Loaded() {
+		t.Errorf("its file counts as %q, want %q: %v", a.loaded[c.Name], c.Loaded(), err)
+	}
+}
