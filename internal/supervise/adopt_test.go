@@ -265,7 +265,7 @@ func TestOutdatedIsTold(t *testing.T) {
 	mustStop(t, s)
 }
 
-// TestDeathBeforeItsTurn: what dies while it waits to be replaced is told as dead all the same.
+// TestDeathBeforeItsTurn: what dies while it waits to be replaced is told as dead at once: its turn may never come.
 func TestDeathBeforeItsTurn(t *testing.T) {
 	st := newSite(t)
 	first, leave := running(t, st.dir, trio(st.journal))
@@ -278,14 +278,17 @@ func TestDeathBeforeItsTurn(t *testing.T) {
 	open := readyLater(&processes[0])
 	processes[1].Digest, processes[1].Died = "new", g.died // it waits for a
 	s, leave := running(t, st.dir, processes)
+	eventually(t, "b waits", func() bool { return s.States()[1].Message == "waits for a" })
 	if err := syscall.Kill(old["b"], syscall.SIGKILL); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "b ends", func() bool { return !alive(old["b"]) })
-	open()
 	eventually(t, "its death is told", func() bool { return len(g.times()) == 1 })
+	open()
 	waitReady(t, s)
 	leave()
+	if told := len(g.times()); told != 1 {
+		t.Errorf("it is told %d times", told)
+	}
 	mustStop(t, s)
 }
 

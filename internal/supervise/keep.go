@@ -81,7 +81,7 @@ func (s *Supervisor) ensure(ctx context.Context, u *unit) bool {
 		u.adopted = true
 		return true
 	}
-	if (old != nil || !u.adopted) && !s.awaitNeeds(ctx, u) || !s.awaitMay(ctx, u) {
+	if (old != nil || !u.adopted) && !s.awaitNeeds(ctx, u, old) || !s.awaitMay(ctx, u) {
 		return false
 	}
 	// It may have ended before something that it goes with.
@@ -110,9 +110,13 @@ func (s *Supervisor) outdate(u *unit) {
 	}
 }
 
-// awaitNeeds blocks until all that the unit needs was ready once. It returns
+// awaitNeeds blocks until all that the unit needs was ready once; its outdated child, if any, may die meanwhile. It returns
 // false when ctx is done.
-func (s *Supervisor) awaitNeeds(ctx context.Context, u *unit) bool {
+func (s *Supervisor) awaitNeeds(ctx context.Context, u *unit, old *child) bool {
+	var exited <-chan struct{}
+	if old != nil {
+		exited = old.Exited()
+	}
 	for ctx.Err() == nil {
 		i := slices.IndexFunc(u.needs, func(need *unit) bool { return !need.hasBeenReady() })
 		if i < 0 {
@@ -124,10 +128,27 @@ func (s *Supervisor) awaitNeeds(ctx context.Context, u *unit) bool {
 		})
 		select {
 		case <-u.needs[i].wasReady:
+		case <-exited:
+			exited = nil
+			s.noteDeath(ctx, u, old)
 		case <-ctx.Done():
 		}
 	}
 	return false
+}
+
+// noteDeath tells of the end of an outdated child at once, as it may have led. One that somebody has ended is left to them.
+func (s *Supervisor) noteDeath(ctx context.Context, u *unit, old *child) {
+	died := false
+	s.update(u, func() {
+		if died = u.child == old && u.state.Phase != PhaseStopping && !old.asked.Load(); died {
+			u.forget(old)
+		}
+	})
+	if died {
+		s.log.Warn("component ended", "component", u.Name, "pid", old.pid, "exit", old.ExitText())
+		s.tellDeath(ctx, u, time.Now())
+	}
 }
 
 // awaitMay blocks until the unit may start. It returns false when ctx is done.
