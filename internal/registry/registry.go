@@ -92,9 +92,9 @@ func guarded(dial func(ctx context.Context, network, address string) (net.Conn, 
 	}
 }
 
-// Variables are those of the environment that say how registries are reached, and with which credentials.
+// Variables are those of the environment that say how registries are reached and trusted, and with which credentials.
 func Variables() []string {
-	return []string{"HTTPS_PROXY", "https_proxy", "HTTP_PROXY", "http_proxy", "NO_PROXY", "no_proxy", "HOME", "DOCKER_CONFIG"}
+	return []string{"HTTPS_PROXY", "https_proxy", "HTTP_PROXY", "http_proxy", "NO_PROXY", "no_proxy", "SSL_CERT_FILE", "SSL_CERT_DIR", "HOME", "DOCKER_CONFIG"}
 }
 
 const (
