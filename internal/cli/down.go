@@ -25,9 +25,9 @@ func (a *app) downCommand() *cobra.Command {
 		Use:   "down [NAME]",
 		Short: "Remove a cluster from this machine, or only stop it",
 		Long: `Ends a lab and removes every trace of it: processes, namespaces, mounts, control
-groups, files and its entries in your kubeconfig. With --keep its pods end in
-order, then its machines are shut down cleanly, and their disks stay;
-"kuorum up NAME" starts them again.`,
+groups, files and its entries in your kubeconfig. With --keep its faults are
+healed, its pods end in order, then its machines are shut down cleanly, and
+their disks stay; "kuorum up NAME" starts them again.`,
 		Example: `  kuorum down             remove it
   kuorum down --keep      stop it; kuorum up NAME brings it back with its data`,
 		Args:              cobra.MaximumNArgs(1),

@@ -36,7 +36,8 @@ type Down struct {
 func (d *Down) Steps() []step.Step {
 	if d.Keep {
 		return []step.Step{
-			{Name: "end the pods of lab " + d.Name, Do: d.endPods},
+			{Name: "heal the faults of lab " + d.Name, Do: d.heal},
+			{Name: "end its pods", Do: d.endPods},
 			{Name: "stop lab " + d.Name, Do: d.stop},
 			{Name: "end its process", Do: d.end},
 			{Name: "remove its control groups", Do: d.removeCgroups},
@@ -67,6 +68,15 @@ func (d *Down) take() error {
 	return err
 }
 
+// heal comes first, or a machine that is frozen or cut off would be left out.
+func (d *Down) heal(ctx context.Context) error {
+	if err := d.take(); err != nil {
+		return err
+	}
+	_, _ = d.Store.lab(d.Name).HealFaults(ctx) // a lab that does not run has none; else stop tries again, and logs what fails
+	return context.Cause(ctx)
+}
+
 // endPods has all nodes end theirs while the API is there: a server with few pods would be off before the others' hooks have
 // run, and their Jobs are marked. Who does not answer, or cannot be asked, ends its pods as it stops.
 func (d *Down) endPods(ctx context.Context) error {
@@ -74,7 +84,6 @@ func (d *Down) endPods(ctx context.Context) error {
 		return err
 	}
 	l := d.Store.lab(d.Name)
-	_, _ = l.HealFaults(ctx) // or a machine that is frozen or cut off would be left out; stop tries again, and logs what fails
 	status, unknown := l.Status(ctx)
 	agents, unreached := l.Agents()
 	if unknown != nil || unreached != nil {
