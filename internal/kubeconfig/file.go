@@ -117,6 +117,20 @@ func (k File) Server(name string) (string, error) {
 	return "", nil
 }
 
+// LeadsTo tells whether the file's current context has a user, and a cluster at that server.
+func (k File) LeadsTo(server string) bool {
+	config, err := load(k.Path)
+	if err != nil {
+		return false
+	}
+	cluster, _, err := config.chosen()
+	if err != nil {
+		return false
+	}
+	at := value(cluster, "server")
+	return at != nil && at.Value == server
+}
+
 // load reads no device and no pipe: a write would put a file in its place.
 func load(path string) (tree, error) {
 	if special(path) {

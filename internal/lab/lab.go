@@ -26,6 +26,7 @@ import (
 	"kuorum/internal/component"
 	"kuorum/internal/host"
 	"kuorum/internal/keyring"
+	"kuorum/internal/kubeconfig"
 	"kuorum/internal/membership"
 	"kuorum/internal/pki"
 )
@@ -223,7 +224,7 @@ func (l *Lab) serverKeys() (youngest *pki.Set, err error) {
 
 // letHostIn is FollowAuthorities if the servers would not let the host's own
 // clients in, or not for long: the authorities were replaced from inside of a
-// machine, or the clients' certificates are old. That no server's keys can be
+// machine, the clients' certificates are old, or `kubectl config` has changed theirs. That no server's keys can be
 // read is no error: they are to be powered on, and mend them then.
 func (l *Lab) letHostIn(now time.Time) error {
 	set, err := l.serverKeys()
@@ -232,7 +233,7 @@ func (l *Lab) letHostIn(now time.Time) error {
 	}
 	good := l.clientCounts("endpoint", "ca.crt", set.Cluster, now) && l.clientCounts("agent", "agent-ca.crt", set.Agents, now) &&
 		(set.External != nil || l.clientCounts("etcd", "etcd-ca.crt", set.Etcd, now))
-	if good {
+	if good && (kubeconfig.File{Path: l.Kubeconfig()}).LeadsTo(l.Server()) {
 		return nil
 	}
 	return l.FollowAuthorities(now)
@@ -271,7 +272,7 @@ func (l *Lab) writeClients(set *pki.Set, now time.Time) error {
 	if err != nil {
 		return err
 	}
-	kubeconfig, err := pki.Kubeconfig(l.Server(), l.Context(), admin, set.Cluster.Bundle())
+	config, err := pki.Kubeconfig(l.Server(), l.Context(), admin, set.Cluster.Bundle())
 	if err != nil {
 		return err
 	}
@@ -292,7 +293,7 @@ func (l *Lab) writeClients(set *pki.Set, now time.Time) error {
 		return err
 	}
 	return errors.Join(
-		host.WriteFile(l.Kubeconfig(), kubeconfig, 0o600),
+		host.WriteFile(l.Kubeconfig(), config, 0o600),
 		host.WriteFile(l.path("clients/ca.crt"), set.Cluster.Bundle(), 0o644),
 		host.WriteFile(l.path("clients/endpoint.crt"), endpoint.Cert, 0o600),
 		host.WriteFile(l.path("clients/endpoint.key"), endpoint.Key, 0o600),
