@@ -138,7 +138,9 @@ func (m *Machine) spawn(ctx context.Context, wire *os.File) (*exec.Cmd, error) {
 	cmd.Stdout, cmd.Stderr = log, log
 	cmd.ExtraFiles = []*os.File{wire}
 	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: host.MachineNamespaces, Setsid: true}
-	if err := cmd.Start(); err != nil {
+	if err := cmd.Start(); errors.Is(err, os.ErrNotExist) {
+		return nil, &cluster.Problem{What: "cannot start machine " + m.Node.Name, Why: m.exe + ", by which the lab was started, is gone", Do: "kuorum down --keep, and bring the lab up again"}
+	} else if err != nil {
 		return nil, fmt.Errorf("cannot start machine %s: %w", m.Node.Name, err)
 	}
 	return cmd, nil
