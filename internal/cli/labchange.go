@@ -36,7 +36,8 @@ func (a *app) labAdd() *cobra.Command {
 		Short: "Give the lab a new machine and let it join the cluster",
 		Long: `Adds an empty machine to the lab and runs on it what kuorum token create prints, as one
 would on a real one. If the cluster does not let it in, it is taken away again; once it has the files of a node it
-stays, and its join goes on by itself. A machine that is in the lab already and is no node joins as it is.`,
+stays, and its join goes on by itself. A machine that is in the lab already and is no node joins as it is.
+It gets what kuorum image import has brought from another machine.`,
 		Example: `  kuorum lab add                    the next server
   kuorum lab add --role worker w9
   kuorum lab add --role etcd        where etcd has machines of its own`,
@@ -74,6 +75,9 @@ func (n *labAddition) run(ctx context.Context) error {
 		{Name: "make a join token", Do: n.makeToken},
 		{Name: "add machine " + n.node.Name, Do: n.addMachine},
 		{Name: "kuorum join, on " + n.node.Name, Do: n.join},
+	}
+	if n.node.Role.RunsPods() {
+		steps = append(steps, step.Step{Name: "copy imported images", Do: n.copyImages})
 	}
 	if n.dryRun {
 		return n.app.printSteps(steps)
@@ -159,6 +163,13 @@ func (n *labAddition) join(ctx context.Context) error {
 	undo, cancel := context.WithTimeout(context.WithoutCancel(ctx), 30*time.Second)
 	defer cancel()
 	return errors.Join(err, n.lab.RemoveMachine(undo, n.node.Name))
+}
+
+func (n *labAddition) copyImages(ctx context.Context) error {
+	if err := n.lab.CopyImages(ctx, n.node.Name); err != nil {
+		return &cluster.Problem{What: n.node.Name + " has joined, and lacks the imported images", Err: err, Do: "kuorum image import FILE...", Exit: cluster.ExitDegraded}
+	}
+	return nil
 }
 
 // isNode tells whether the new machine has been given a node's files.

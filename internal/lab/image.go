@@ -15,6 +15,7 @@ import (
 	"io"
 	"os"
 	"path"
+	"slices"
 	"strings"
 
 	reference "github.com/google/go-containerregistry/pkg/name"
@@ -217,19 +218,67 @@ func (l *Lab) ImportImage(ctx context.Context, machine MachineStatus, file strin
 	if err != nil {
 		return fmt.Errorf("cannot read the archive: %w", err)
 	}
-	var talk strings.Builder
-	ctr := func(args ...string) error {
-		return machine.run(ctx, command{argv: append([]string{programPath, "ctr", "images"}, args...), stdin: archive, stdout: io.Discard, stderr: &talk})
-	}
-	// Pinned: kubelet would remove it when the disk is full for a moment, and it could not be pulled again.
-	err = ctr("import", component.Synced, "--label", "io.cri-containerd.pinned=pinned", "-")
-	for _, image := range images {
-		if full := FullImageName(image); err == nil && full != image { // OCI archives' names are kept as they are
-			err = ctr("tag", "--force", image, full)
-		}
-	}
-	if err != nil {
-		return fmt.Errorf("cannot import %s on %s: %w: %s", file, machine.Name, err, strings.TrimSpace(talk.String()))
+	if err := machine.importImages(ctx, archive, images); err != nil {
+		return fmt.Errorf("cannot import %s on %s: %w", file, machine.Name, err)
 	}
 	return nil
+}
+
+// pinned labels what was imported: kubelet would remove it when the disk is full for a moment, and it could not be pulled again.
+const pinned = "io.cri-containerd.pinned"
+
+func (m MachineStatus) importImages(ctx context.Context, archive io.Reader, images []string) error {
+	err := m.images(ctx, archive, io.Discard, "import", component.Synced, "--label", pinned+"=pinned", "-")
+	for _, image := range images {
+		if full := FullImageName(image); err == nil && full != image { // OCI archives' names are kept as they are
+			err = m.images(ctx, nil, io.Discard, "tag", "--force", image, full)
+		}
+	}
+	return err
+}
+
+// images runs a command of `ctr images` on the machine.
+func (m MachineStatus) images(ctx context.Context, in io.Reader, out io.Writer, args ...string) error {
+	var talk strings.Builder
+	if err := m.run(ctx, command{argv: append([]string{programPath, "ctr", "images"}, args...), stdin: in, stdout: out, stderr: &talk}); err != nil {
+		return fmt.Errorf("%w: %s", err, strings.TrimSpace(talk.String()))
+	}
+	return nil
+}
+
+// CopyImages gives a machine the imported images of the first other one whose containerd is ready, if there is any:
+// its pods would ask a registry for them. It blocks until they are on its disk.
+func (l *Lab) CopyImages(ctx context.Context, name string) error {
+	status, err := l.Status(ctx)
+	if err != nil {
+		return err
+	}
+	to, err := status.Machine(name)
+	i := slices.IndexFunc(status.Machines, func(m MachineStatus) bool { return m.Name != name && m.hasReady("containerd") })
+	if err != nil || i < 0 {
+		return err
+	}
+	if err := status.Machines[i].copyImages(ctx, to); err != nil {
+		return fmt.Errorf("cannot copy images from %s: %w", status.Machines[i].Name, err)
+	}
+	return nil
+}
+
+func (m MachineStatus) copyImages(ctx context.Context, to MachineStatus) error {
+	var list strings.Builder
+	if err := m.images(ctx, nil, &list, "list", "--quiet", fmt.Sprintf("labels.%q==pinned", pinned)); err != nil {
+		return err
+	}
+	names := slices.DeleteFunc(strings.Fields(list.String()), func(name string) bool {
+		return name == component.PauseImage || strings.HasPrefix(name, "sha256:") // each machine makes these itself
+	})
+	if len(names) == 0 {
+		return nil
+	}
+	read, write := io.Pipe()
+	exported := make(chan error, 1)
+	go func() {
+		exported <- errors.Join(m.images(ctx, nil, write, append([]string{"export", "--local", "-"}, names...)...), write.Close())
+	}()
+	return errors.Join(to.importImages(ctx, read, names), read.Close(), <-exported)
 }

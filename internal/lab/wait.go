@@ -101,13 +101,16 @@ func starting(spec *cluster.Spec, status Status) error {
 			errs = append(errs, err)
 		case m.Agent == nil:
 			errs = append(errs, unready(m))
-		case m.Agent.Lost == "":
-			if i := slices.IndexFunc(m.Agent.Components, func(c cluster.ComponentStatus) bool { return c.Name == "kubelet" && c.Phase == "ready" }); i < 0 {
-				errs = append(errs, fmt.Errorf("the kubelet of %s is not ready", n.Name))
-			}
+		case m.Agent.Lost == "" && !m.hasReady("kubelet"):
+			errs = append(errs, fmt.Errorf("the kubelet of %s is not ready", n.Name))
 		}
 	}
 	return errors.Join(errs...)
+}
+
+// hasReady tells whether the machine's agent says so of the component of that name.
+func (m MachineStatus) hasReady(name string) bool {
+	return m.Agent != nil && slices.ContainsFunc(m.Agent.Components, func(c cluster.ComponentStatus) bool { return c.Name == name && c.Phase == "ready" })
 }
 
 // missing is nil when every node of spec that is one of Kubernetes is Ready, else the names and reasons
