@@ -290,6 +290,14 @@ func TestStoppedLabComesBack(t *testing.T) {
 		t.Errorf("the data is %q", got)
 	}
 	l.kubectl(t, "wait", "--for=condition=Failed", "job/endless", "--timeout=60s") // it was cut short, and is not done
+	t.Run("a worker stops without the API", l.stopsJobsWithoutTheAPI)
+	t.Run("a new machine has the images", l.newMachineHasImages)
+	t.Run("up mends the kubeconfig", func(t *testing.T) {
+		l.kubectl(t, "config", "set-context", "--current", "--user=jane")
+		kuorum(t, "up", "rest")
+		l.kubectl(t, "get", "configmap", "kept")
+	})
+	t.Run("an agent starts without the API", l.restoresPoliciesWithoutTheAPI)
 }
 
 func processesOf(name string) string {

@@ -58,6 +58,17 @@ func TestImageImport(t *testing.T) {
 	l.kubectl(t, "wait", "--for=condition=Ready", "pod/short", "--timeout=30s")
 }
 
+// newMachineHasImages: none that takes the place of a dead one could run its pods otherwise.
+func (l *lab) newMachineHasImages(t *testing.T) {
+	archive := helloArchive(t, "hello:1")
+	l.run(t, "image", "import", archive, ociArchive(t, archive, "short:1"))
+	l.run(t, "lab", "add", "--role", "worker", "late")
+	for _, image := range []string{"hello", "short"} {
+		l.kubectl(t, "run", image, "--image="+image+":1", "--image-pull-policy=Never", `--overrides={"spec":{"nodeName":"late"}}`)
+	}
+	l.kubectl(t, "wait", "--for=condition=Ready", "pod/hello", "pod/short", "--timeout=60s")
+}
+
 // ociArchive makes a compressed OCI archive of docker's, with that name for its image.
 func ociArchive(t *testing.T, docker, image string) string {
 	t.Helper()

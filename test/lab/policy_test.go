@@ -3,11 +3,15 @@
 package lab_test
 
 import (
+	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/google/go-cmp/cmp"
 )
 
 // friendsOnly lets pods with the label friend=yes reach those of the application, which may ask for
@@ -136,4 +140,29 @@ func TestNetworkPolicies(t *testing.T) {
 	})
 	l.kubectl(t, "delete", "-f", file)
 	expect("when the policy has gone", "stranger", everybody)
+}
+
+// restoresPoliciesWithoutTheAPI: a new agent on w1, which has pods, makes the very rules of the last one when a firewall has been reloaded.
+func (l *lab) restoresPoliciesWithoutTheAPI(t *testing.T) {
+	rules := func() []string { // the kernel lists chains in the order in which they came
+		return slices.Sorted(strings.Lines(l.tryOn(t, "w1", "nft", "list", "table", "inet", "kuorum-policy").out))
+	}
+	l.kubectl(t, "apply", "-f", fileOf(t, strings.Replace(friendsOnly, "{app: hello}", "{job-name: again}", 1)))
+	patiently(t, 30*time.Second, func() error {
+		if r := l.tryOn(t, "w1", "grep", "-q", "friends-only", "/run/kuorum/pods.json"); r.code != 0 {
+			return errors.New("the agent has not saved the policy: " + r.talk)
+		}
+		return nil
+	})
+	before := rules()
+	cut := l.fault(t, "cut", "w1")
+	defer l.run(t, "fault", "heal", cut.ID)
+	l.run(t, "fault", "kill", "w1/agent")
+	l.on(t, "w1", "nft", "flush", "ruleset")
+	patiently(t, 20*time.Second, func() error {
+		if diff := cmp.Diff(before, rules()); diff != "" || len(before) == 0 {
+			return fmt.Errorf("of %d lines of rules (-before +now):\n%s", len(before), diff)
+		}
+		return nil
+	})
 }

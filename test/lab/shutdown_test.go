@@ -50,6 +50,41 @@ spec:
 `, node, components.PauseImage, seconds)
 }
 
+// quietJob is on w1, and answers its signal with the code 0. More fields of its pod may follow.
+func quietJob(name, restartPolicy, more string) string {
+	return fmt.Sprintf(`---
+apiVersion: batch/v1
+kind: Job
+metadata: {name: %s, labels: {quiet: "yes"}}
+spec:
+  template: {spec: {nodeName: w1, restartPolicy: %s, containers: [{name: work, image: %q}], %s}}
+`, name, restartPolicy, components.PauseImage, more)
+}
+
+// stopsJobsWithoutTheAPI: as when a whole rack is shut down, and its servers are quickest. The Jobs of w1 are at work again afterwards.
+func (l *lab) stopsJobsWithoutTheAPI(t *testing.T) {
+	more := fmt.Sprintf("initContainers: [{name: first, image: %q, args: [-v]}, {name: side, image: %[1]q, restartPolicy: Always}]", components.PauseImage)
+	l.kubectl(t, "apply", "-f", fileOf(t, quietJob("never", "Never", "")+quietJob("again", "OnFailure", "")+quietJob("rich", "Never", more)))
+	l.kubectl(t, "wait", "--for=jsonpath={.status.ready}=1", "jobs", "-l", "quiet", "--timeout=60s")
+	atWork := func() []string {
+		return strings.Fields(l.kubectl(t, "get", "pods", "-o", "jsonpath={.items[*].status.containerStatuses[?(@.ready==true)].containerID}"))
+	}
+	before := atWork()
+	cut := l.fault(t, "cut", "w1")
+	l.run(t, "lab", "stop", "w1")
+	l.run(t, "fault", "heal", cut.ID)
+	l.run(t, "lab", "start", "w1")
+	patiently(t, 90*time.Second, func() error {
+		if done := l.kubectl(t, "get", "pods", "--field-selector=status.phase=Succeeded", "-o", "name"); done != "" {
+			t.Fatalf("these were cut short, and count as done:\n%s", done)
+		}
+		if anew := slices.DeleteFunc(atWork(), func(id string) bool { return slices.Contains(before, id) }); len(anew) != 3 {
+			return fmt.Errorf("%d Jobs are at work again:\n%s", len(anew), l.kubectl(t, "get", "pods"))
+		}
+		return nil
+	})
+}
+
 // notes is a pod's volume of that name.
 type notes struct{ *os.Root }
 
