@@ -71,7 +71,7 @@ type Node struct {
 }
 
 // ShutDown takes the node's pods out of their Services, and then ends their containers. The objects stay, and the next kubelet goes by
-// their restartPolicy; those of Jobs have failed. It blocks for Patience at most. Nothing that fails keeps it from the rest: the error has all of that.
+// their restartPolicy; those of Jobs fail or run anew, see failJobs. It blocks for Patience at most. Nothing that fails keeps it from the rest: the error has all of that.
 func (n Node) ShutDown(ctx context.Context) error {
 	// Noted at the beginning, since the API may be stopping too.
 	pods := map[kubeapi.Key]pod{}

@@ -201,7 +201,7 @@ func (s *Supervisor) replace(ctx context.Context, u *unit, old *child) bool {
 			return false
 		}
 	}
-	dead := old.ended() // while it waited for its turn, when nobody attended to it
+	dead := old.ended() // and noteDeath has not seen it, as during awaitMay
 	killed, err := s.endUnit(ctx, old, u)
 	if err != nil {
 		if ctx.Err() == nil {
