@@ -36,8 +36,9 @@ func rollingOrder(spec *cluster.Spec, leader string) []cluster.Node {
 const settlePatience = 15 * time.Second
 
 // well is how the cluster is once allWell has no objection to the named node's turn, or its last one. "" is no node:
-// it asks only whether all are well.
+// it asks only whether all are well. A node that an interrupted run has ordered gets the time that this run would have given it.
 func (c *caRotation) well(ctx context.Context, name string) (target, []cluster.NodeReport, error) {
+	patience := c.settle
 	for begun := time.Now(); ; {
 		t, reports, err := c.look(ctx)
 		if err != nil {
@@ -46,13 +47,31 @@ func (c *caRotation) well(ctx context.Context, name string) (target, []cluster.N
 		if len(t.spec.Servers()) == 0 {
 			return t, reports, &cluster.Problem{What: "the cluster has no server any more", Do: "kuorum list shows its machines; kuorum down removes it", Exit: cluster.ExitRefused}
 		}
-		if err = allWell(t.spec, reports, name); err == nil || time.Since(begun) >= c.settle {
+		if node := restarting(t.spec, reports); node != "" && patience < c.restart {
+			patience = c.restart
+			c.report.note("%s starts its programs anew: it gets %v to be well again", node, patience)
+		}
+		if err = allWell(t.spec, reports, name); err == nil || time.Since(begun) >= patience {
 			return t, reports, err
 		}
 		if !pause.For(ctx, tryEvery) {
 			return t, reports, context.Cause(ctx)
 		}
 	}
+}
+
+// restarting names a node that is at the restarts of a rotation, if there is one: it has the order, or the agent
+// which that has made is young and not ready.
+func restarting(spec *cluster.Spec, reports []cluster.NodeReport) string {
+	if rotation, err := keyring.Survey(spec.Spec.Nodes, reports); err != nil || rotation.New == nil {
+		return ""
+	}
+	for _, r := range reports {
+		if s := r.Status; s != nil && (s.Rotating || !s.Ready && s.Time.Sub(s.Started) < nodePatience) {
+			return r.Name
+		}
+	}
+	return ""
 }
 
 // allWell refuses to go on while a node is not well, moves or has a restart due,
@@ -69,6 +88,8 @@ func allWell(spec *cluster.Spec, reports []cluster.NodeReport, name string) erro
 			ill = append(ill, n.Name+": "+reports[i].Error)
 		case !reports[i].Status.Ready:
 			ill = append(ill, n.Name+" is not ready")
+		case reports[i].Status.Rotating:
+			ill = append(ill, n.Name+" has yet to restart its programs")
 		case len(reports[i].Status.Stale) > 0:
 			ill = append(ill, n.Name+" has yet to restart "+strings.Join(reports[i].Status.Stale, " and "))
 		}

@@ -40,6 +40,7 @@ type caRotation struct {
 	tokens  time.Duration // that the old key has signed: how long they count on
 	timeout time.Duration
 	settle  time.Duration // for which it looks before it is refused because not all is well
+	restart time.Duration // the same, where a node restarts programs by an earlier order
 	dryRun  bool
 	report  *progress
 	resumed bool // the new authorities were there before this run
@@ -47,7 +48,7 @@ type caRotation struct {
 }
 
 func (a *app) certsRotate() *cobra.Command {
-	c := caRotation{app: a, settle: settlePatience}
+	c := caRotation{app: a, settle: settlePatience, restart: nodePatience}
 	cmd := &cobra.Command{
 		Use:   "rotate-ca",
 		Short: "Replace the cluster's authorities while it runs",

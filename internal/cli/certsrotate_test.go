@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/google/go-cmp/cmp"
@@ -266,6 +267,41 @@ func TestRotationBearsLateAnswers(t *testing.T) {
 	}
 	if err := r.rotate(t); err != nil {
 		t.Error(err)
+	}
+}
+
+// TestRotationWaitsForAnEarlierOrder: a run was killed as cp2 got its order. That is ready until its API server has lost its
+// clients, and then it is not, for longer than a node may be for no reason.
+func TestRotationWaitsForAnEarlierOrder(t *testing.T) {
+	t.Parallel()
+	r := newRotating(t)
+	if err := keyring.Begin(r.dir("cp1"), time.Now()); err != nil {
+		t.Fatal(err)
+	}
+	found, reports, _ := r.look(t.Context())
+	for name, c := range map[string]struct {
+		started, ready time.Duration // cp2's next agent is, counted from the begin of this run
+		waits          time.Duration
+	}{
+		"before its restarts": {5 * time.Second, time.Minute, time.Minute},
+		"amid them":           {-5 * time.Second, time.Minute, time.Minute},
+		"they fail":           {5 * time.Second, time.Hour, nodePatience},
+		"ill since long":      {-time.Hour, time.Hour, settlePatience},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			begun, next := time.Now(), rotationOf(t, found.spec, reports)
+			next.settle, next.restart = settlePatience, nodePatience
+			next.look = func(context.Context) (target, []cluster.NodeReport, error) {
+				s := reports[1].Status
+				s.Time, s.Started, s.Rotating = time.Now(), begun.Add(c.started), time.Since(begun) < c.started
+				s.Ready = s.Rotating || time.Since(begun) >= c.ready
+				return found, reports, nil
+			}
+			_, _, err := next.well(t.Context(), "cp3")
+			if waited := time.Since(begun).Truncate(time.Second); waited != c.waits || (err == nil) != (c.waits == c.ready) {
+				t.Errorf("%s: after %v, and not %v: %v", name, waited, c.waits, err)
+			}
+		})
 	}
 }
 

@@ -39,6 +39,8 @@ type NodeStatus struct {
 	Stale []string `json:"stale,omitempty"`
 	// Rebuilding tells that the node has the order to replace its member of etcd, and has not started the new one yet.
 	Rebuilding bool `json:"rebuilding,omitempty"`
+	// Rotating tells that Certificates may be in a phase of a rotation for which the node's programs have yet to start anew.
+	Rotating bool `json:"rotating,omitempty"`
 	// Stopping tells that the node is being shut down. Its member of etcd votes until its pods have ended, which may take a minute.
 	Stopping bool `json:"stopping,omitempty"`
 	// PodsAway tells that its pods end or have ended, and that its kubelet is kept away: the node is about to stop, or to be removed.

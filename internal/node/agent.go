@@ -69,6 +69,7 @@ type Agent struct {
 	adopting, renewing sync.Mutex
 	withdrawing        sync.Mutex                   // no order runs the pods' hooks beside another
 	podsAway           atomic.Int32                 // by how many orders
+	rotating           atomic.Int32                 // by how many orders: the next agent has the programs follow
 	rebuilding         sync.Mutex                   // held while its member is being replaced
 	spec               atomic.Pointer[cluster.Spec] // as the cluster has it
 	stale              atomic.Pointer[[]string]     // components that run as an earlier cluster.yaml had them

@@ -307,8 +307,13 @@ func (a *Agent) rotate(ctx context.Context, o keyring.Order) error {
 	if err := a.awaitTurn(ctx); err != nil {
 		return err
 	}
+	a.rotating.Add(1)
 	err := a.writePhase(ctx, o)
-	if client := a.ownEtcd(); err != nil && client != nil {
+	if err == nil {
+		return nil
+	}
+	a.rotating.Add(-1)
+	if client := a.ownEtcd(); client != nil {
 		parting, cancel := context.WithTimeout(context.WithoutCancel(ctx), askPatience)
 		defer cancel()
 		err = errors.Join(err, membership.NewRegister(client).EndTurn(parting, a.machine.Node.Name))

@@ -113,6 +113,9 @@ func TestRotationOverTheAPI(t *testing.T) {
 		if err := v.post(t, caller, waiting[0].Name, order{keyring.RotationPath, in, nil}); err != nil {
 			t.Fatalf("%s of %s: %v", phase, waiting[0].Name, err)
 		}
+		if v.agents[waiting[0].Name].rotating.Swap(0) == 0 {
+			t.Errorf("%s does not tell that its programs have yet to follow into %s", waiting[0].Name, phase)
+		}
 		v.reread(t, waiting[0].Name)
 		steps = append(steps, string(phase)+" "+waiting[0].Name)
 	}
@@ -301,6 +304,9 @@ func TestFetchNextFromNobody(t *testing.T) {
 	}
 	if diff := cmp.Diff(before, snapshot(t, cp2.etc)); diff != "" {
 		t.Error("files have changed")
+	}
+	if cp2.rotating.Load() != 0 {
+		t.Error("it tells of restarts that will not come")
 	}
 	if data, err := json.Marshal(keyring.Order{}); err != nil || strings.Contains(string(data), "key") {
 		t.Errorf("an order has a place for keys: %s, %v", data, err)

@@ -91,7 +91,8 @@ func (a *Agent) Status(ctx context.Context) cluster.NodeStatus {
 	if stale := a.stale.Load(); stale != nil {
 		s.Stale = *stale
 	}
-	s.Time = time.Now().UTC() // last: it is compared with when the answer came
+	s.Rotating = a.rotating.Load() > 0 // after Certificates: who sees new ones must see this
+	s.Time = time.Now().UTC()          // last: it is compared with when the answer came
 	return s
 }
 

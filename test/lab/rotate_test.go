@@ -82,7 +82,7 @@ func TestRotateAuthorities(t *testing.T) {
 	}
 	_, end := l.underWrites(t, "trust") // clients know the old authorities only
 	l.rotateInterrupted(t)
-	l.rotate(t, "--until", "trust") // what a node has got as the other one was killed may have it restart only now
+	l.run(t, "certs", "rotate-ca", "--pod-wait", "0", "--until", "trust") // at once: the node with the last order restarts only now
 	end()
 	if now := l.signers(t); !slices.Equal(now, before) {
 		t.Errorf("after trust %q sign, before that %q", now, before)
@@ -253,7 +253,6 @@ func (l *lab) rotateInterrupted(t *testing.T) {
 	if err := cmd.Wait(); err == nil {
 		t.Error("it was over already")
 	}
-	l.awaitReady(t)
 }
 
 // authoritiesOnDisk counts those in each machine's ca.crt.
