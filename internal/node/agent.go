@@ -349,6 +349,9 @@ func (a *Agent) work(group *errgroup.Group, ctx context.Context) { //nolint:revi
 	if a.server != nil && a.member != nil {
 		background(group, ctx, a.watchSpec)
 	}
+	if a.server != nil && a.member == nil {
+		background(group, ctx, a.leaveSilent)
+	}
 }
 
 // background runs what has no end of its own and nothing to say at the end.

@@ -125,6 +125,16 @@ func etcdTLS(files component.EtcdFiles) (*tls.Config, error) {
 	return config, nil
 }
 
+// leaveSilent keeps the requests of a server without a member from machines of etcd that are lost. It waits for
+// one as long as members do for their leader, and long enough for TCP to have tried three times.
+func (a *Agent) leaveSilent(ctx context.Context) {
+	w := etcd.SilenceWatch{
+		Endpoints: func() []string { return component.ClientURLs(a.spec.Load()) },
+		Patience:  max(time.Second, time.Duration(a.machine.Spec.Spec.Etcd.ElectionTimeout)), Log: a.options.Log,
+	}
+	w.Run(ctx)
+}
+
 // external is an etcd that somebody else runs, as a server's agent knows it. It
 // may hold another cluster's data: until it is known to be this one's, nothing is
 // followed from there, nothing is served, and no API server starts on it.

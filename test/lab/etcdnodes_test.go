@@ -71,7 +71,7 @@ func TestEtcdNodes(t *testing.T) {
 	}
 
 	w, end := l.underWrites(t, "apart")
-	w.patience = 12 * time.Second // API servers send every third write to the one that vanishes, for 10 s (ADR 0019)
+	w.patience = 12 * time.Second // etcd's leader is killed
 	t.Run("the leader's machine is off", func(t *testing.T) { l.losesEtcdLeader(t, w) })
 	t.Run("the leader's machine is rebooted", func(t *testing.T) {
 		l.inLull(t, "lab", "reboot", l.etcd(t).Leader)
@@ -89,21 +89,27 @@ func TestEtcdNodes(t *testing.T) {
 	t.Run("new authorities", l.rotateWithEtcdNodes)
 }
 
-// goesOn waits until ten more writes are acknowledged. One that went to a member
-// which vanished without a word is given up after 10 s.
+// goesOn waits until ten more writes are acknowledged.
 func (w *writer) goesOn(t *testing.T) {
 	t.Helper()
 	have := w.count()
 	eventually(t, 15*time.Second, func() error { return atLeast(w, have+10) })
 }
 
+func memberAt(node string) string { return "198.18.0.5" + strings.TrimPrefix(node, "e") + ":2379" }
+
+// connectionsWith are a server's ends of those that it has with the member of an etcd node.
+func (l *lab) connectionsWith(t *testing.T, server, node string) []string {
+	t.Helper()
+	return strings.Fields(l.on(t, server, "sh", "-c", "ss -Htn state established dst "+memberAt(node)+" | awk '{print $3}'"))
+}
+
 // connectionsAreKnown tells whether an etcd node knows of all connections that cp1 has with its member. Both ends are
 // asked: that a port is the same as before a power cut proves nothing, since the kernel hands out runs of them again.
 func (l *lab) connectionsAreKnown(t *testing.T, node string) error {
 	t.Helper()
-	member := "198.18.0.5" + strings.TrimPrefix(node, "e") + ":2379"
-	has := strings.Fields(l.on(t, "cp1", "sh", "-c", "ss -Htn state established dst "+member+" | awk '{print $3}'"))
-	known := strings.Fields(l.on(t, node, "sh", "-c", "ss -Htn state established src "+member+" | awk '{print $4}'"))
+	has := l.connectionsWith(t, "cp1", node)
+	known := strings.Fields(l.on(t, node, "sh", "-c", "ss -Htn state established src "+memberAt(node)+" | awk '{print $4}'"))
 	if len(has) == 0 {
 		return fmt.Errorf("cp1 has no connection with %s", node)
 	}
@@ -123,6 +129,15 @@ func (l *lab) losesEtcdLeader(t *testing.T, w *writer) {
 		patiently(t, 20*time.Second, func() error { return l.connectionsAreKnown(t, leader) })
 	})
 	l.awaitEtcd(t, "degraded")
+	patiently(t, 20*time.Second, func() error {
+		for _, server := range []string{"cp1", "cp2"} {
+			left := l.connectionsWith(t, server, leader)
+			if len(left) > 0 || !strings.Contains(l.run(t, "logs", server, "agent"), "with a silent member of etcd were ended") {
+				return fmt.Errorf("the agent of %s has not ended the connections with %s: %d are left", server, leader, len(left))
+			}
+		}
+		return nil
+	})
 	w.goesOn(t)
 	other := "e1"
 	if leader == other {
