@@ -47,9 +47,6 @@ func (s *Store[T]) Heed(e Event, read func(object []byte) (*T, error)) (changed 
 	return changed
 }
 
-// Behind tells whether Known has been complete, and may have missed changes: the collection is not followed, or is being listed anew.
-func (s *Store[T]) Behind() bool { return s.Synced && (s.Failed != nil || s.stale != nil) }
-
 // set keeps an object as it is now, nil: not at all. Most changes are none of what is kept.
 func (s *Store[T]) set(which Key, now *T) (changed bool) {
 	if reflect.DeepEqual(s.Known[which], now) {

@@ -1,55 +1,13 @@
 package podnet
 
 import (
-	"errors"
 	"fmt"
 	"slices"
 	"time"
-
-	"kuorum/internal/kubeapi"
-	"kuorum/internal/netpolicy"
 )
 
-const (
-	// deafAfter is how long there may be no news from the API until that is worth telling.
-	deafAfter = time.Minute
-	// catchUp is for a watch that has begun anew to tell what it has missed, or that it must list.
-	catchUp = time.Second
-	// doubtFor is longer than a watch pauses and catches up, and shorter than the plugin waits.
-	doubtFor = 7 * time.Second
-)
-
-// doubt holds new pods back while the watch of the policies is broken: after an outage kubelet may hear of a pod
-// sooner than the Keeper does of its policy. Not for long, since pods that lose their sandbox must start without the API too.
-type doubt struct {
-	broken bool
-	until  time.Time             // when it has caught up, once it is whole
-	asked  map[Sandbox]time.Time // first, in this break
-}
-
-// note takes how the watch is now.
-func (d *doubt) note(policies *kubeapi.Store[netpolicy.Policy]) {
-	was := d.broken
-	if d.broken = policies.Behind(); was && !d.broken {
-		d.until = time.Now().Add(catchUp)
-	}
-}
-
-// about is why that pod should wait for the watch; nil: it need not, or has done so for long enough.
-func (d *doubt) about(box Sandbox) error {
-	now := time.Now()
-	if !d.broken && !now.Before(d.until) {
-		clear(d.asked)
-		return nil
-	}
-	if d.asked[box].IsZero() {
-		d.asked[box] = now
-	}
-	if now.Sub(d.asked[box]) >= doubtFor {
-		return nil
-	}
-	return errors.New("this machine's agent may have missed NetworkPolicies while it did not reach the API")
-}
+// deafAfter is how long there may be no news from the API until that is worth telling.
+const deafAfter = time.Minute
 
 // deafness is a time in which the API does not tell of all that policies speak of. It matters to new pods
 // only: the kernel has the policies of the others.

@@ -1,13 +1,10 @@
 package podnet
 
 import (
-	"context"
 	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
-
-	"kuorum/internal/kubeapi"
 )
 
 // TestUnknownPoliciesAreToldOf: a pod that has started while the API refuses to tell of policies may lack one.
@@ -69,43 +66,4 @@ func TestHeldPodsAreToldOf(t *testing.T) {
 			t.Errorf("after a short interruption it says %v", err)
 		}
 	})
-}
-
-// TestNewPodWaitsForABrokenWatch: kubelet is first to reach the API again, and the pod's policy is the cluster's first.
-func TestNewPodWaitsForABrokenWatch(t *testing.T) {
-	failed := failure("connection refused")
-	for name, tc := range map[string]struct {
-		by            kubeapi.Event
-		broken, waits time.Duration
-		rules         string
-	}{
-		"that comes back": {failed, 4900 * time.Millisecond, 6 * time.Second, "1/0: a 10.244.1.2"},
-		"that lists anew": {kubeapi.Event{Kind: kubeapi.Begun}, 1900 * time.Millisecond, 3 * time.Second, "1/0: a 10.244.1.2"},
-		"not for ever":    {failed, time.Hour, 7 * time.Second, ""},
-	} {
-		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				c, m := newCluster(newPod("a", "1", "here", "")), &machine{}
-				k, _ := newTestKeeper(t, c, m)
-				keep(t, k)
-				soon()
-				c.tell(policiesPath, tc.by)
-				defer time.AfterFunc(tc.broken, func() { c.list(policiesPath) }).Stop()
-				defer time.AfterFunc(tc.broken+time.Second/2, func() { c.put(policy("missed")) }).Stop()
-				box, begun := Sandbox{Namespace: "default", Name: "a", UID: "1", Address: addr("10.244.1.2")}, time.Now()
-				if err := k.Gate.write(box); err != nil {
-					t.Fatal(err)
-				}
-				for held := true; held && time.Since(begun) < time.Minute; { // as the plugin asks
-					ctx, cancel := context.WithTimeout(t.Context(), holdBack)
-					held = k.await(ctx, box) != nil
-					cancel()
-				}
-				m.has(t, tc.rules)
-				if waited := time.Since(begun); waited != tc.waits {
-					t.Errorf("it has waited for %v, want %v", waited, tc.waits)
-				}
-			})
-		})
-	}
 }

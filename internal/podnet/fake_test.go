@@ -31,6 +31,39 @@ type fakeCluster struct {
 	heeds   map[string]func(kubeapi.Event) // of who follows
 	silent  map[string]bool                // tells nothing
 	events  []corev1.Event
+	away    func() bool // List fails; nil: never
+}
+
+// List knows the policies of a namespace.
+func (c *fakeCluster) List(_ context.Context, path string, item func(json.RawMessage) error) (err error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.away != nil && c.away() {
+		return errors.New("connection refused")
+	}
+	for which, o := range c.objects[policiesPath] {
+		if path == "/apis/networking.k8s.io/v1/namespaces/"+which.Namespace+"/networkpolicies" {
+			err = errors.Join(err, item(event(kubeapi.Put, o).Object))
+		}
+	}
+	return err
+}
+
+// stall keeps back what a watch would tell, until resume is called.
+func (c *fakeCluster) stall(path string) (resume func()) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	var missed []kubeapi.Event
+	heed := c.heeds[path]
+	c.heeds[path] = func(e kubeapi.Event) { missed = append(missed, e) }
+	return func() {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		c.heeds[path] = heed
+		for _, e := range missed {
+			heed(e)
+		}
+	}
 }
 
 // Create takes Events.

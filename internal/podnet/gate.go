@@ -11,6 +11,7 @@ import (
 	"net/http"
 	"net/netip"
 	"os"
+	"path"
 	"path/filepath"
 	"sync"
 	"time"
@@ -31,7 +32,7 @@ type Gate string
 // MachineGate is that of a node.
 const MachineGate = Gate(component.RunDir + "/pods")
 
-// holdBack is how long the Keeper takes at most to say that a pod must wait.
+// holdBack is how long the Keeper takes at most to say that a pod must wait, once it has asked the API.
 const holdBack = time.Second
 
 // Sandbox is the network of a pod. A pod that starts anew gets another one, and another pod may
@@ -133,12 +134,7 @@ func (k *Keeper) serve(ctx context.Context, ln net.Listener) error {
 			http.Error(w, err.Error(), http.StatusBadRequest)
 			return
 		}
-		limited, cancel := context.WithTimeout(r.Context(), holdBack)
-		defer cancel()
-		if r.URL.Path == "/"+commandAdd {
-			defer k.arrive(box)()
-		}
-		if err := k.await(limited, box); err != nil {
+		if err := k.admit(r.Context(), path.Base(r.URL.Path), box); err != nil {
 			http.Error(w, err.Error(), http.StatusConflict)
 		}
 	})}
@@ -156,11 +152,25 @@ func (k *Keeper) serve(ctx context.Context, ln net.Listener) error {
 	return nil
 }
 
-// arrive notes a pod of which no process runs yet, until leave is called.
-func (k *Keeper) arrive(box Sandbox) (leave func()) {
+// admit is why the pod of that command of CNI must not run yet; nil: it may.
+func (k *Keeper) admit(ctx context.Context, command string, box Sandbox) error {
+	if command == commandAdd {
+		defer k.arrive(box, k.current(ctx, box))()
+	}
+	limited, cancel := context.WithTimeout(ctx, holdBack)
+	defer cancel()
+	if err := cmp.Or(k.await(limited, box), ctx.Err()); err != nil { // if ctx has ended the API may not have been heard out
+		return err
+	}
+	k.passed(box)
+	return nil
+}
+
+// arrive notes a pod of which no process runs yet, and the policies that it needs, until leave is called.
+func (k *Keeper) arrive(box Sandbox, current policySet) (leave func()) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	k.arriving[box] = true
+	k.arriving[box] = current
 	return func() {
 		k.mu.Lock()
 		defer k.mu.Unlock()
@@ -170,12 +180,12 @@ func (k *Keeper) arrive(box Sandbox) (leave func()) {
 
 // forgetFormer has the kernel forget the connections that others have had at the addresses of pods that arrive: no policy is asked
 // about packets of those. It is for pods whose policies are loaded, so that no new ones come about, and for all of them at once.
-func (k *Keeper) forgetFormer(loaded map[Sandbox]netpolicy.Pod) error {
+func (k *Keeper) forgetFormer(loaded map[Sandbox]netpolicy.Pod, policies policySet) error {
 	var boxes []Sandbox
 	var addresses []netip.Addr
 	k.mu.Lock()
-	for box := range k.arriving {
-		if _, is := loaded[box]; is {
+	for box, current := range k.arriving {
+		if _, is := loaded[box]; is && policies.behind(current) == nil {
 			boxes, addresses = append(boxes, box), append(addresses, box.addresses()...)
 		}
 	}
@@ -197,7 +207,7 @@ func (k *Keeper) await(ctx context.Context, box Sandbox) error {
 	k.poke()
 	for {
 		k.mu.Lock()
-		why, news := cmp.Or(k.doubt.about(box), k.missing(box)), k.news
+		why, news := k.missing(box), k.news
 		k.mu.Unlock()
 		if why == nil {
 			return nil

@@ -29,7 +29,6 @@ func follow[T any](ctx context.Context, k *Keeper, path string, into *kubeapi.St
 		if into.Heed(e, read) {
 			k.poke()
 		}
-		k.doubt.note(&k.policies)
 		if before == nil && into.Failed != nil {
 			k.Log.Info("the NetworkPolicies here stay as they are for now, will try again", "reason", into.Failed)
 		}

@@ -51,7 +51,7 @@ func faultf(code int, format string, args ...any) error {
 
 // Plugin is one run of the CNI plugin kuorum-policy, the last one in a machine's list: it lets a new
 // pod run once the Keeper has loaded its policies. What the others have made of the pod's network is passed
-// on. It blocks for some ten seconds at most. An error has been written to stdout as
+// on. It blocks for some twenty seconds at most. An error has been written to stdout as
 // the runtime wants it; the process should end with a status that is not zero.
 func (g Gate) Plugin(ctx context.Context, env func(string) string, stdin io.Reader, stdout io.Writer) error {
 	answer, err := g.command(ctx, env, stdin)
@@ -155,7 +155,7 @@ func (g Gate) pass(ctx context.Context, command string, box Sandbox) error {
 	}
 }
 
-// ask has the Keeper say whether the pod may run, which may take holdBack.
+// ask has the Keeper say whether the pod may run, which may take askFor and holdBack.
 func (g Gate) ask(ctx context.Context, command string, box Sandbox) error {
 	body, err := json.Marshal(box)
 	if err != nil {
@@ -168,7 +168,7 @@ func (g Gate) ask(ctx context.Context, command string, box Sandbox) error {
 	dial := func(ctx context.Context, _, _ string) (net.Conn, error) {
 		return (&net.Dialer{}).DialContext(ctx, "unix", g.socket())
 	}
-	client := http.Client{Transport: &http.Transport{DialContext: dial, DisableKeepAlives: true}, Timeout: 3 * holdBack}
+	client := http.Client{Transport: &http.Transport{DialContext: dial, DisableKeepAlives: true}, Timeout: askFor + 3*holdBack}
 	resp, err := client.Do(req)
 	if err != nil {
 		return fmt.Errorf("this machine's agent does not answer: %w", err)

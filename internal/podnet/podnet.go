@@ -9,9 +9,12 @@ package podnet
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"fmt"
 	"log/slog"
+	"maps"
 	"net/netip"
+	"slices"
 	"sync"
 	"time"
 
@@ -32,6 +35,8 @@ const (
 // API tells of a collection as kubeapi.Client.Follow does, and takes Events.
 type API interface {
 	Follow(ctx context.Context, path string, heed func(kubeapi.Event))
+	// List is kubeapi.Client.List.
+	List(ctx context.Context, path string, item func(json.RawMessage) error) error
 	// Create is kubeapi.Client.Create.
 	Create(ctx context.Context, path, body string, into any) error
 }
@@ -64,12 +69,12 @@ type Keeper struct {
 	namespaces kubeapi.Store[map[string]string] // their labels
 	balancer   netpolicy.Balancer               // as it was at the last look
 	loaded     map[Sandbox]netpolicy.Pod        // the pods of this machine that the rules in the kernel know
-	arriving   map[Sandbox]bool                 // at the gate, with addresses whose former connections the kernel may still know
+	arriving   map[Sandbox]policySet            // at the gate, until the kernel has these and has forgotten former connections of their addresses
+	answers    map[Sandbox]policySet            // of the API, for pods that have not passed the gate
 	refused    map[kubeapi.Key]refusal          // policies that the kernel does not take
 	telling    sync.WaitGroup                   // Events about them
 	failed     error                            // why the kernel has other rules than it should
 	deaf       deafness
-	doubt      doubt
 	news       chan struct{} // closed and replaced when it has been aligned, or that has failed
 }
 
@@ -92,8 +97,8 @@ func New(c Config) *Keeper {
 		rules = families{rulesOf(netpolicy.IPv4), rulesOf(netpolicy.IPv6)}
 	}
 	return &Keeper{
-		Config: c, balancer: c.Balancer(), kernel: rules, forget: host.ForgetConnections, arriving: map[Sandbox]bool{}, refused: map[kubeapi.Key]refusal{},
-		wake: make(chan struct{}, 1), news: make(chan struct{}), doubt: doubt{asked: map[Sandbox]time.Time{}},
+		Config: c, balancer: c.Balancer(), kernel: rules, forget: host.ForgetConnections, arriving: map[Sandbox]policySet{}, refused: map[kubeapi.Key]refusal{},
+		wake: make(chan struct{}, 1), news: make(chan struct{}), answers: map[Sandbox]policySet{},
 		checkpoint: checkpoint{path: string(c.Gate) + ".json", log: c.Log},
 	}
 }
@@ -203,7 +208,11 @@ func (k *Keeper) look() {
 // it keeps those that it has, which may be of an earlier Keeper.
 func (k *Keeper) align(ctx context.Context) (ok bool) {
 	boxes, err := k.Gate.read()
+	k.mu.Lock()
+	maps.DeleteFunc(k.answers, func(box Sandbox, _ policySet) bool { return !slices.Contains(boxes, box) })
+	policies := maps.Clone(k.policies.Known)
 	world, here, known := k.world(boxes)
+	k.mu.Unlock()
 	if !known {
 		return true
 	}
@@ -212,7 +221,7 @@ func (k *Keeper) align(ctx context.Context) (ok bool) {
 	}
 	if err == nil {
 		k.checkpoint.note(world)
-		err = k.forgetFormer(here)
+		err = k.forgetFormer(here, policies)
 	}
 	if ctx.Err() != nil {
 		return true

@@ -269,7 +269,7 @@ func TestNewPodInheritsNoConnections(t *testing.T) {
 		keep(t, k)
 		soon()
 		ask := func() error {
-			defer k.arrive(box)()
+			defer k.arrive(box, nil)()
 			ctx, cancel := context.WithTimeout(t.Context(), holdBack)
 			defer cancel()
 			return k.await(ctx, box)

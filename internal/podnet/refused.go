@@ -99,11 +99,11 @@ func (k *Keeper) refuse(ctx context.Context, refused map[kubeapi.Key]refusal) {
 
 // reconsider looks whether policies that are shut would be taken now: the kernel may have a module more, or memory again.
 func (k *Keeper) reconsider(ctx context.Context) {
+	boxes, _ := k.Gate.read() // align tells of the error
 	k.mu.Lock()
 	refused := maps.Clone(k.refused)
-	k.mu.Unlock()
-	boxes, _ := k.Gate.read() // align tells of the error
 	w, _, known := k.world(boxes)
+	k.mu.Unlock()
 	if !known {
 		return
 	}

@@ -11,10 +11,8 @@ import (
 )
 
 // world is what policies speak of, as far as it is known, and the pods of this machine in it that
-// have a sandbox; known tells whether it is complete.
+// have a sandbox; known tells whether it is complete. The mutex is held.
 func (k *Keeper) world(boxes []Sandbox) (w netpolicy.World, here map[Sandbox]netpolicy.Pod, known bool) {
-	k.mu.Lock()
-	defer k.mu.Unlock()
 	k.forgive()
 	if len(k.policies.Known) == 0 {
 		return w, nil, k.policies.Synced
@@ -92,12 +90,16 @@ func dnsServer(address netip.Addr) netpolicy.Pod {
 // missing is why a new pod must not run yet; nil: the kernel has its policies.
 func (k *Keeper) missing(box Sandbox) error {
 	_, loaded := k.loaded[box]
+	current, arriving := k.arriving[box]
+	late := policySet(k.policies.Known).behind(current)
 	switch p := k.pods.Known[box.id()]; {
 	case k.astray(box):
 		return fmt.Errorf("its address %s is of a range that is not this node's any more: flannel learns of the new one within a minute", box.Address)
 	case !k.policies.Synced:
 		return unheard("NetworkPolicies", k.policies.Failed)
-	case len(k.policies.Known) == 0 || loaded && !k.arriving[box]:
+	case late != nil:
+		return late
+	case len(k.policies.Known) == 0 || loaded && !arriving:
 		return nil
 	case k.failed != nil:
 		return fmt.Errorf("the rules of the NetworkPolicies cannot be loaded: %w", k.failed)
