@@ -3,7 +3,7 @@
 // how long a server takes to join or be replaced, how long `kuorum status`
 // takes, how much its etcd writes beside a bare one, how soon pods start, how much they
 // send each other, what it takes for a failure on a busy machine, how soon a node works again after a long one, and what
-// the clients of a Service see when a node goes. It prints the rows of docs/benchmarks.md.
+// the clients of a Service or of the API see when a node goes. It prints the rows of docs/benchmarks.md.
 //
 //	go run ./bench/lab up   [-n 5] [-servers 3]
 //	go run ./bench/lab cold [-n 5] [-servers 3]
@@ -16,6 +16,7 @@
 //	go run ./bench/lab calm [-for 30m]
 //	go run ./bench/lab outage [-n 5] [-for 60s] [-faults worker-cut,worker-freeze,server-cut,server-freeze,no-quorum]
 //	go run ./bench/lab service [-n 5] [-faults reboot,power,remove,remove-dead] [-lifecycle 'gracePeriod: 20s, toleration: 30s'] [-network 'connectTimeout: 2m']
+//	go run ./bench/lab etcd-node [-n 5] [-for 60s] [-faults power,freeze]
 package main
 
 import (
@@ -65,7 +66,7 @@ func main() {
 
 func run(args []string) error {
 	if len(args) == 0 {
-		return fmt.Errorf("usage: up, cold, idle, change, status, write, pods, overlay, calm, outage or service")
+		return fmt.Errorf("usage: up, cold, idle, change, status, write, pods, overlay, calm, outage, service or etcd-node")
 	}
 	switch args[0] { // measurements call this program so, also on machines of the lab
 	case "load":
@@ -126,6 +127,8 @@ func measure(args []string) error {
 		return b.outage(*faults, *n, *length)
 	case "service":
 		return b.service(*faults, *n, *lifecycle, *network)
+	case "etcd-node":
+		return b.etcdNode(*faults, *n, *length)
 	}
 	return fmt.Errorf("unknown measurement %q", args[0])
 }

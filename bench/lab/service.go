@@ -22,12 +22,13 @@ import (
 // helloPods are one on each node of the lab.
 const helloPods = 4
 
-// loss is a way for the worker to go, with a pod of a Service; both are commands of kuorum, of which goes may have several, parted by ";".
+// loss is a way for a machine to go; both are commands of kuorum, of which goes may have several, parted by ";".
 type loss struct {
 	name       string
 	goes, back string
 }
 
+// losses are of the worker, with a pod of a Service.
 func losses() []loss {
 	return []loss{
 		{"reboot", "lab reboot w1", "lab start w1"},
@@ -143,12 +144,7 @@ func (b bench) watchLoss(l loss, figures map[string][]float64) error {
 	pause.For(ctx, 3*time.Second) // the new one must answer, too
 	end()
 	t := <-seen
-	for name, figure := range map[string]float64{
-		"requests": float64(t.all), "requests that failed": float64(t.failed), "requests that were late": float64(t.late),
-		"the slowest answer, s": t.slowest.Seconds(), "until the last that failed or was late, s": t.last.Seconds(),
-	} {
-		figures[name] = append(figures[name], figure)
-	}
+	t.addTo(figures)
 	return err
 }
 
@@ -195,21 +191,38 @@ func (t *tally) count(at, took time.Duration, err error) {
 	}
 }
 
-// ask begins 20 requests a second until ctx ends, at the NodePort of the machine with that network. Each has a new connection and ten seconds.
-func ask(ctx context.Context, network *os.File) (t tally) {
+func (t *tally) addTo(figures map[string][]float64) {
+	for name, figure := range map[string]float64{
+		"requests": float64(t.all), "requests that failed": float64(t.failed), "requests that were late": float64(t.late),
+		"the slowest answer, s": t.slowest.Seconds(), "until the last that failed or was late, s": t.last.Seconds(),
+	} {
+		figures[name] = append(figures[name], figure)
+	}
+}
+
+// ask makes requests until ctx ends, at the NodePort of the machine with that network. Each has a new connection and ten seconds.
+func ask(ctx context.Context, network *os.File) tally {
 	dial := func(ctx context.Context, kind, address string) (net.Conn, error) {
 		return host.DialIn(ctx, network, kind, address)
 	}
 	client := http.Client{Timeout: 10 * time.Second, Transport: &http.Transport{DialContext: dial, DisableKeepAlives: true}}
+	return request(ctx, func() error {
+		resp, err := client.Get("http://198.18.0.11:30080")
+		if err == nil {
+			_ = resp.Body.Close()
+		}
+		return err
+	})
+}
+
+// request begins 20 a second until ctx ends, and waits for all of them.
+func request(ctx context.Context, do func() error) (t tally) {
 	var mu sync.Mutex
 	var all sync.WaitGroup
 	for begun := time.Now(); pause.For(ctx, 50*time.Millisecond); t.all++ {
 		at := time.Since(begun)
 		all.Go(func() {
-			resp, err := client.Get("http://198.18.0.11:30080")
-			if err == nil {
-				_ = resp.Body.Close()
-			}
+			err := do()
 			mu.Lock()
 			defer mu.Unlock()
 			t.count(at, time.Since(begun)-at, err)
