@@ -14,6 +14,7 @@ kuorum  = bin/kuorum
 runner  = build/conformance/bin/conformance
 bundled = $$(test -e internal/bundle/data/manifest.json && echo bundled)
 lint    = $(go) tool -modfile=tools/go.mod golangci-lint
+real    = $(go) test -count=1 -timeout=3m -tags lab -run='^TestReal'
 # go test -v, and at its end once more what has failed: an hour's log is long.
 summed  = $(go) tool -modfile=tools/go.mod gotestsum --format=standard-verbose --
 
@@ -38,7 +39,7 @@ down: build ## end that cluster and remove every trace of it
 test: needs bundle build lint unit lab smoke ## everything that must pass, from a fresh clone
 
 unit: ## test without a cluster; no root needed
-	$(go) test -count=1 -timeout=5m ./...
+	GOGC=400 $(go) test -count=1 -timeout=5m ./...
 	$(go) -C test/conformance test -count=1 .
 
 lab: ## test with real clusters, as root
@@ -49,9 +50,11 @@ lab: ## test with real clusters, as root
 emulated:
 	nice $(go) test -count=1 -timeout=45m -tags lab ./test/vm
 
+# The first of these have less than a second to spare. The next ones mostly wait for timers; the longest come first.
 native:
-	$(go) test -count=1 -timeout=3m -p=1 -tags lab -run='^TestReal' ./internal/testnet ./internal/relocation ./internal/etcd ./internal/fault ./internal/vrrp ./internal/tickle ./internal/handover ./internal/loadbalancer ./internal/nftable ./internal/peerport ./internal/netpolicy ./internal/addresspool ./internal/podnet
-	$(go) test -count=1 -timeout=10m -tags lab -run='^TestReal' ./internal/export
+	$(real) -p=1 $(addprefix ./internal/,fault tickle handover peerport)
+	$(real) -p=3 $(addprefix ./internal/,vrrp addresspool loadbalancer netpolicy etcd podnet relocation nftable testnet)
+	$(real) -timeout=10m ./internal/export
 	$(summed) -count=1 -timeout=80m -tags lab ./test/lab
 
 runner:
