@@ -80,6 +80,8 @@ func TestRefusedPolicyLetsNothingThrough(t *testing.T) {
 		soon()
 		rules := func(name, want string) {
 			t.Helper()
+			m.mu.Lock()
+			defer m.mu.Unlock()
 			var lines []string
 			for line := range strings.Lines(m.rules) {
 				if strings.Contains(line, "rule") && strings.Contains(line, " ingress/default/"+name+" ") {
