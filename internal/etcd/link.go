@@ -157,7 +157,7 @@ type SilenceWatch struct {
 	unable sync.Once // it was logged that the kernel does not help
 }
 
-// Run looks four times in Patience until ctx ends.
+// Run looks up to four times in Patience until ctx ends.
 func (w *SilenceWatch) Run(ctx context.Context) {
 	seen := silent{}
 	for {

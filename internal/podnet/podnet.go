@@ -3,7 +3,8 @@
 // goes on without this process, and without the API.
 //
 // No process of a pod runs before the pod's policies are loaded: the last CNI plugin of the machine
-// waits for that at the Gate. Nor does one at an address that nobody finds, since the Node was made anew.
+// waits for that at the Gate; without the API, for those that are known (see askFor).
+// Nor does one at an address that nobody finds, since the Node was made anew.
 package podnet
 
 import (
