@@ -58,7 +58,7 @@ func (r *router) witness(at time.Time, from netip.Addr, ad Advertisement) {
 func (r *router) overrule(at time.Time, one, other netip.Addr) []action {
 	v := r.rivalry
 	lasts := v.turns >= rivalTurns && v.last.Equal(at) && at.Sub(v.since) >= 3*r.interval // what has waited for a stopped process comes at once
-	if !lasts || v.overruled || r.listening || r.impaired || r.preempt {
+	if !lasts || v.overruled || r.impaired || r.preempt {
 		return nil
 	}
 	r.rivalry.overruled, r.overrules = true, overrulings

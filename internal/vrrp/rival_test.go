@@ -26,6 +26,19 @@ func TestWhoHearsBothRivalsTakesOver(t *testing.T) {
 	}
 }
 
+// TestWhoWasStoppedOnceOverrulesToo: a backup's timer was late, and has never had to fire since.
+func TestWhoWasStoppedOnceOverrulesToo(t *testing.T) {
+	r := newRouter()
+	r.timer(moment(2 * time.Second))
+	for at := 2 * time.Second; at < 4*time.Second && r.state == Backup; at += interval {
+		r.hear(moment(at), addr(9), ad(200))
+		r.hear(moment(at+interval/2), addr(1), ad(101))
+	}
+	if r.state != Active {
+		t.Error("both rivals keep the addresses")
+	}
+}
+
 // TestRivalsAreOverruledOnce: whoever cannot hear whom, a rivalry that stays does not keep the addresses moving.
 func TestRivalsAreOverruledOnce(t *testing.T) {
 	for seed := range 200 {

@@ -179,13 +179,13 @@ func (r *router) watch() {
 
 // wake gives the addresses up if this process slept so long as the active one
 // that another has taken them: before anything else is done or sent. One of a minority
-// keeps them until it hears that: it would take them anew, and tell the neighbours so.
+// keeps them until it hears that: it would take them anew, and tell the neighbours so. So does one that is alone.
 func (r *router) wake(at time.Time) []action { return r.wakeAs(r.state, at) }
 
 // wakeAs is wake for a router that was not active until a moment ago.
 func (r *router) wakeAs(was State, at time.Time) []action {
 	late := at.Sub(r.sent) - r.interval
-	if r.state != Active || late <= r.down(r.interval) || was == Active && r.side == Minority {
+	if r.state != Active || late <= r.down(r.interval) || r.alone() || was == Active && r.side == Minority {
 		return nil
 	}
 	return r.wait(at, Change{From: was, Reason: fmt.Sprintf("was stopped for %v: another may have taken over", late.Round(time.Millisecond))})
@@ -301,6 +301,9 @@ func (r *router) follow(at time.Time, from netip.Addr, ad Advertisement) {
 		r.watch()
 		return
 	}
+	if r.outclasses(ad.Priority) && from != r.leader && r.priority > band && at.Sub(r.heard) < r.down(r.theirs) {
+		return // an impaired rival is no reason to take the addresses from a healthy router
+	}
 	r.leader, r.priority = from, ad.Priority
 	switch {
 	case r.outclasses(ad.Priority):
@@ -311,7 +314,7 @@ func (r *router) follow(at time.Time, from netip.Addr, ad Advertisement) {
 	case r.preempt && ad.Priority < r.own():
 		return // it does not hold this router back
 	default:
-		r.heard, r.theirs, r.hurry = at, ad.Interval, time.Time{}
+		r.heard, r.theirs, r.hurry, r.listening = at, ad.Interval, time.Time{}, false
 	}
 	r.watch()
 }

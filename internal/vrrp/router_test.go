@@ -98,6 +98,9 @@ func TestRules(t *testing.T) {
 		"counts that from the first advertisement": {
 			newRouter(), nil, []event{hear(interval, 9, ad(100)), hear(interval+20*time.Millisecond, 9, ad(100))}, "", Backup, interval + skew,
 		},
+		"leaves a healthy one that has an impaired rival": {
+			newRouter(), nil, []event{hear(interval, 9, ad(200)), hear(110*time.Millisecond, 1, ad(50)), timer(150 * time.Millisecond)}, "", Backup, interval + 3*interval + skew,
+		},
 		"leaves an impaired one that recovers": {
 			newRouter(), nil, []event{hear(interval, 9, ad(100)), hear(interval+20*time.Millisecond, 9, ad(101))}, "", Backup, interval + 20*time.Millisecond + 3*interval + skew,
 		},
@@ -122,6 +125,9 @@ func TestRules(t *testing.T) {
 			newRouter(), alone,
 			[]event{func(r *router) []action { return r.setPriority(moment(interval), 156, false) }, timer(3*interval + skew)},
 			"send, take, announce, active", Active, 4*interval + skew,
+		},
+		"keeps the addresses if it was stopped alone": {
+			newActive(), func(r *router) { r.peers = 0 }, []event{timer(time.Second)}, "", Active, time.Second + interval/4,
 		},
 		"is not alone any more": {
 			newRouter(), alone, []event{func(r *router) []action { r.setPeers(moment(10*time.Second), 1); return nil }}, "", Backup, 10*time.Second + 3*interval + 200*interval/256,
