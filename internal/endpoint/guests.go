@@ -70,13 +70,22 @@ func (k *keeper) react(ctx context.Context) {
 			}
 		}
 		if here {
-			moved = append(moved, &k.others)
+			moved = append(moved, k.theirs(k.moves().For()))
 		}
 		// To its end, also if the address turns again: it is no less true then.
 		for _, clients := range moved {
 			sending.Go(func() { k.tickle(ctx, clients) })
 		}
 	}
+}
+
+// theirs are the clients of other machines, for a holder that passes packets on to former, if that is valid. Who is tickled
+// is forgotten; but those who are still served elsewhere are waited for, and tickled again when that is over.
+func (k *keeper) theirs(former netip.Addr) *tickle.Others {
+	if former.IsValid() {
+		return k.others.Clone()
+	}
+	return &k.others
 }
 
 // tickleOwn is for a machine that has lost the others. They call its clients back, and do not know of the connections

@@ -2,6 +2,7 @@ package tickle
 
 import (
 	"context"
+	"maps"
 	"net/netip"
 	"slices"
 	"sync"
@@ -51,6 +52,13 @@ func (o *Others) Keep(machines []netip.Addr) {
 			delete(o.lists, machine)
 		}
 	}
+}
+
+// Clone knows what o does now. What is taken from it stays in o.
+func (o *Others) Clone() *Others {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return &Others{lists: maps.Clone(o.lists)}
 }
 
 // Take returns the clients of all machines, each once, and forgets them.
