@@ -315,7 +315,10 @@ func (p *pool) leave(address string) (*member, error) {
 		return nil, fmt.Errorf("no backend has the address %s", address)
 	}
 	m, now := p.members[i], time.Now()
-	if !slices.ContainsFunc(p.members, func(other *member) bool { return other != m && other.state == Healthy && now.After(other.leaving) }) {
+	works := func(other *member) bool {
+		return other != m && other.state == Healthy && !other.idle && now.After(other.leaving)
+	}
+	if !slices.ContainsFunc(p.members, works) {
 		return nil, errors.New("no other backend works")
 	}
 	m.leaving = now.Add(leavingFor)

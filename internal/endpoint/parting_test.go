@@ -191,6 +191,11 @@ func TestPartsFromOne(t *testing.T) {
 			t.Errorf("it is the only one that works: %v", err)
 		}
 		say(1, ready)
+		p.members[1].idle = true
+		if err := p.partFrom(t.Context(), "s1"); err == nil || !strings.Contains(err.Error(), "no other") {
+			t.Errorf("the other says that it is ready, and its etcd hangs: %v", err)
+		}
+		p.members[1].idle = false
 		if err := p.partFrom(t.Context(), "s9"); err == nil {
 			t.Error("parts from nobody")
 		}
