@@ -32,6 +32,7 @@ type session struct {
 	address string
 	raw     net.Conn          // nil when there is none
 	conn    *http2.ClientConn //nolint:staticcheck // net/http's own has no Ping
+	opened  time.Time         // when conn was
 	// away tells that not even the backend's kernel answers. It is known long before a
 	// check has ended that takes a slow backend into account.
 	away *atomic.Bool
@@ -56,7 +57,9 @@ func (s *session) open(ctx context.Context) (verdict, error) {
 	raw, err := (&net.Dialer{}).DialContext(ctx, "tcp", s.address)
 	if err != nil {
 		v := classify(err)
-		s.away.Store(v == silent)
+		if !errors.Is(err, context.Canceled) { // who gives up learns nothing of the machine
+			s.away.Store(v == silent)
+		}
 		return v, err
 	}
 	s.away.Store(false)
@@ -79,7 +82,7 @@ func (s *session) open(ctx context.Context) (verdict, error) {
 		closeAll(raw)
 		return classify(err), err
 	}
-	s.raw, s.conn = secured, conn
+	s.raw, s.conn, s.opened = secured, conn, time.Now()
 	return ready, nil
 }
 
@@ -113,7 +116,12 @@ func (s *session) get(ctx context.Context, path string) (*http.Response, error) 
 		return nil, err
 	}
 	req.Header.Set("User-Agent", "kuorum-endpoint")
-	return s.conn.RoundTrip(req)
+	resp, err := s.conn.RoundTrip(req)
+	// The certificate of the handshake may have ended, and a new one be on disk. If none is, not each question costs a handshake.
+	if err == nil && resp.StatusCode == http.StatusUnauthorized && time.Since(s.opened) > slowness*time.Duration(s.cfg.Timeout) {
+		s.conn.SetDoNotReuse()
+	}
+	return resp, err
 }
 
 // probe asks one backend whether it is ready. Each check begins with an HTTP/2 PING (RFC 9113, 6.7),
@@ -285,22 +293,8 @@ func (p *probe) hear(answer <-chan error, lost func()) (spent time.Duration, lat
 // one that is lost is no reason to end all connections.
 const resending = 250 * time.Millisecond
 
-// unacknowledged tells whether the other machine has not even confirmed a question.
-func unacknowledged(conn net.Conn) bool {
-	if secured, ok := conn.(*tls.Conn); ok {
-		conn = secured.NetConn()
-	}
-	tcp, ok := conn.(syscall.Conn)
-	if !ok {
-		return false
-	}
-	raw, err := tcp.SyscallConn()
-	if err != nil {
-		return false
-	}
-	last, err := host.LastExchange(raw)
-	return err == nil && last.Unacknowledged
-}
+// timerJitter is how late a timer may be on a machine that has time to spare.
+const timerJitter = 10 * time.Millisecond
 
 // await waits for an answer no longer than limit. If it is woken late this
 // process is short of processor time, and the answer may be here, unread: then it
@@ -313,7 +307,7 @@ func await(answer <-chan error, limit time.Duration) (late bool, err error) {
 			return false, err
 		case <-time.After(limit):
 		}
-		if time.Since(begun) <= limit+limit/4 {
+		if time.Since(begun) <= limit+max(limit/4, timerJitter) {
 			return true, nil
 		}
 	}

@@ -412,3 +412,30 @@ func TestFailures(t *testing.T) {
 		}
 	}
 }
+
+// TestAwaitEnds, in real time: no timer is so exact that it is less than a quarter of a nanosecond late.
+func TestAwaitEnds(t *testing.T) {
+	answer := make(chan error, 1)
+	defer time.AfterFunc(10*time.Second, func() { answer <- nil }).Stop()
+	if late, _ := await(answer, time.Nanosecond); !late {
+		t.Error("it waits for as long as the answer takes")
+	}
+}
+
+// TestProbeShowsItsNewCertificate: an API server judges the one of the handshake anew at each request, and some day it has ended.
+func TestProbeShowsItsNewCertificate(t *testing.T) {
+	a := newAuthority(t)
+	s := newAPIServer(t, a, "s1")
+	probe := lone(testConfig(a, s).withDefaults(), s)
+	defer probe.close()
+	s.code.Store(http.StatusUnauthorized)
+	probe.check(t.Context())
+	for i, age := range []time.Duration{-time.Hour, time.Hour} {
+		probe.opened = time.Now().Add(-age)
+		probe.check(t.Context())
+		probe.check(t.Context())
+		if got := int(s.accepted.Load()); got != i+1 {
+			t.Errorf("refused on a connection that is %v old, it has made %d in all", age, got)
+		}
+	}
+}

@@ -2,11 +2,13 @@ package endpoint
 
 import (
 	"context"
+	"crypto/tls"
 	"io"
 	"net"
 	"net/netip"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"kuorum/internal/host"
@@ -179,4 +181,21 @@ func closeAll(conns ...io.Closer) {
 			_ = conn.Close()
 		}
 	}
+}
+
+// unacknowledged tells whether the other machine has not even confirmed a question.
+func unacknowledged(conn net.Conn) bool {
+	if secured, ok := conn.(*tls.Conn); ok {
+		conn = secured.NetConn()
+	}
+	tcp, ok := conn.(syscall.Conn)
+	if !ok {
+		return false
+	}
+	raw, err := tcp.SyscallConn()
+	if err != nil {
+		return false
+	}
+	last, err := host.LastExchange(raw)
+	return err == nil && last.Unacknowledged
 }

@@ -52,6 +52,7 @@ func TestStillServerIsLeftAtOnce(t *testing.T) {
 			p, probe := newPool(cfg, 0, slog.New(slog.DiscardHandler)), lone(cfg, s)
 			defer probe.close()
 			m := p.members[0]
+			probe.away = &m.away
 			p.record(t.Context(), m, probe.check(t.Context()))
 			l, err := p.connect(t.Context(), accept)
 			if err != nil {
@@ -68,6 +69,9 @@ func TestStillServerIsLeftAtOnce(t *testing.T) {
 			defer cancel()
 			r := p.checkBy(ctx, probe, m)
 			p.record(t.Context(), m, r)
+			if c.left && (m.away.Load() || p.connections()[0] == 0) {
+				t.Error("it is left as if its machine were away, before another has shown that it does not stand still too")
+			}
 			p.record(t.Context(), p.members[1], judged(c.other))
 			if errors.Is(r.err, errStill) != c.left || (p.connections()[0] == 0) != c.left {
 				t.Errorf("the check says %v, and connections are %v", r.err, p.connections())
