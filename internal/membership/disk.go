@@ -139,7 +139,7 @@ func Leave(dir, data string) error {
 	if err := moveContent(dir, etc); err != nil {
 		return fmt.Errorf("cannot leave: %w", err)
 	}
-	if err := errors.Join(putAway(data, etcdDir), putAway(data, historyDir), host.RemoveFile(filepath.Join(data, component.WireGuardKey))); err != nil {
+	if err := errors.Join(putAway(data, etcdDir, ""), putAway(data, historyDir, ""), host.RemoveFile(filepath.Join(data, component.WireGuardKey))); err != nil {
 		return fmt.Errorf("cannot leave: %w", err)
 	}
 	return nil
@@ -154,36 +154,49 @@ func HasLeft(dir, data string) bool {
 }
 
 // putAway moves a directory of data, if it is there, in place of what was put away
-// before.
-func putAway(data, name string) error {
-	from, to := filepath.Join(data, name), filepath.Join(data, leftDir, name)
+// before with the same suffix to its name. A link or a mount point stays, without what was in it.
+func putAway(data, name, suffix string) error {
+	from, to := filepath.Join(data, name), filepath.Join(data, leftDir, name+suffix)
 	if _, err := os.Stat(from); errors.Is(err, fs.ErrNotExist) {
 		return nil // an earlier attempt has done it
 	}
 	if err := os.MkdirAll(filepath.Dir(to), 0o700); err != nil {
 		return err
 	}
-	err := syscall.Rename(from, to)                                     // os.Rename looks at to first, and that may hold half of what is in from
-	if errors.Is(err, syscall.EBUSY) || errors.Is(err, syscall.EXDEV) { // a file system of its own
-		if err := moveContent(from, to); err != nil { // that disk cannot be read, or the other one is full
-			return setAside(from)
+	if isLink(to) { // as earlier versions have left it: it may lead to from
+		if err := os.Remove(to); err != nil {
+			return err
 		}
-		return nil
 	}
-	if errors.Is(err, fs.ErrExist) {
-		return errors.Join(os.RemoveAll(to), os.Rename(from, to))
+	if !isLink(from) {
+		err := syscall.Rename(from, to) // os.Rename looks at to first, and that may hold half of what is in from
+		if errors.Is(err, fs.ErrExist) {
+			return errors.Join(os.RemoveAll(to), os.Rename(from, to))
+		}
+		if !errors.Is(err, syscall.EBUSY) && !errors.Is(err, syscall.EXDEV) { // else it is a file system of its own
+			return err
+		}
 	}
-	return err
+	if err := moveContent(from, to); err != nil { // that disk cannot be read, or the other one is full
+		return setAside(from, suffix)
+	}
+	return nil
+}
+
+func isLink(path string) bool {
+	_, err := os.Readlink(path)
+	return err == nil
 }
 
 // setAside moves what is in dir to a directory in it, which takes neither room nor a disk that can be read.
-func setAside(dir string) error {
+func setAside(dir, suffix string) error {
+	const name = ".left"
 	entries, err := os.ReadDir(dir)
 	if err != nil {
 		return err
 	}
-	aside := filepath.Join(dir, ".left")
-	entries = slices.DeleteFunc(entries, func(e fs.DirEntry) bool { return e.Name() == filepath.Base(aside) || e.Name() == "lost+found" })
+	aside := filepath.Join(dir, name+suffix)
+	entries = slices.DeleteFunc(entries, func(e fs.DirEntry) bool { return strings.HasPrefix(e.Name(), name) || e.Name() == "lost+found" })
 	if len(entries) == 0 {
 		return nil // an earlier attempt has done it
 	}

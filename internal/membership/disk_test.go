@@ -95,7 +95,7 @@ func TestSetAside(t *testing.T) {
 		must(t, os.MkdirAll(filepath.Join(dir, "member"), 0o700))
 		must(t, os.WriteFile(filepath.Join(dir, "member/db"), []byte(content), 0o600))
 		for range 2 { // an interrupted start over is completed
-			must(t, setAside(dir))
+			must(t, setAside(dir, ""))
 		}
 		if got, err := os.ReadFile(filepath.Join(dir, ".left/member/db")); err != nil || string(got) != content {
 			t.Errorf("%q, %v", got, err)

@@ -240,9 +240,15 @@ func (s *Service) addAgain(ctx context.Context, node cluster.Node) (component.In
 	if err != nil {
 		return component.InitialCluster{}, err
 	}
-	_, err = s.Etcd.Commit(ctx, "note that "+node.Name+" joins again",
-		etcd.Change{Key: joinPrefix + node.Name, Value: under, Always: true},
-		etcd.Change{Key: alivePrefix + node.Name, Value: []byte("{}"), Lease: lease, Always: true})
+	_, err = s.Register.edit(ctx, "note that "+node.Name+" joins again", func(spec *cluster.Spec) (*cluster.Spec, []etcd.Change, error) {
+		if _, listed := spec.Node(node.Name); !listed { // removed since this server's disk was written
+			return nil, nil, unknownNode(spec, node.Name)
+		}
+		return spec, []etcd.Change{
+			{Key: joinPrefix + node.Name, Value: under, Always: true},
+			{Key: alivePrefix + node.Name, Value: []byte("{}"), Lease: lease, Always: true},
+		}, nil
+	})
 	if err != nil {
 		return component.InitialCluster{}, err
 	}
@@ -281,10 +287,22 @@ const (
 	startOverFile = "start-over.json"
 	// rejoinFile is there from before a server is asked to let the node join again until StartOver is done.
 	rejoinFile = "rejoin"
+	// ofLearner is in that file after NoteTakenBack, and the suffix with which the data is put away then.
+	ofLearner = "-learner"
 )
 
 // NoteRejoin remembers on the node's disk that its member is being replaced, until StartOver is done or ForgetRejoin.
-func NoteRejoin(dir string) error { return host.WriteFile(filepath.Join(dir, rejoinFile), nil, 0o600) }
+func NoteRejoin(dir string) error {
+	if Rejoins(dir) { // perhaps by NoteTakenBack
+		return nil
+	}
+	return host.WriteFile(filepath.Join(dir, rejoinFile), nil, 0o600)
+}
+
+// NoteTakenBack is NoteRejoin for a learner that was taken back. Its data does not take the place of that of the member before it.
+func NoteTakenBack(dir string) error {
+	return host.WriteFile(filepath.Join(dir, rejoinFile), []byte(ofLearner), 0o600)
+}
 
 // ForgetRejoin is for an order that was refused before anything has changed.
 func ForgetRejoin(dir string) error { return host.RemoveFile(filepath.Join(dir, rejoinFile)) }
@@ -326,7 +344,11 @@ func Resume(dir, data string) error {
 	if err := json.Unmarshal(text, &disk.Initial); err != nil {
 		return fmt.Errorf("cannot read %s: %w", filepath.Join(dir, startOverFile), err)
 	}
-	if err := putAway(data, etcdDir); err != nil {
+	suffix, err := os.ReadFile(filepath.Join(dir, rejoinFile))
+	if ignoreMissing(err) != nil {
+		return fmt.Errorf("cannot read how etcd starts over: %w", err)
+	}
+	if err := putAway(data, etcdDir, string(suffix)); err != nil {
 		return fmt.Errorf("cannot move etcd's data aside: %w", err)
 	}
 	if err := host.RemoveFile(filepath.Join(dir, datadir.BeganFile)); err != nil {

@@ -50,3 +50,40 @@ func TestStartOverIsCompleted(t *testing.T) {
 		t.Errorf("done again, it takes the new member's data: %v", err)
 	}
 }
+
+// startsOver has a node's member write a file of that name, and be replaced as note has it.
+func startsOver(t *testing.T, data, file string, note func(dir string) error) {
+	t.Helper()
+	spec, err := cluster.New("demo", 3, 0)
+	must(t, err)
+	dir, member := t.TempDir(), filepath.Join(data, etcdDir, "member")
+	must(t, errors.Join(Disk{Spec: spec, Name: "cp3"}.Write(dir), os.MkdirAll(member, 0o700), os.WriteFile(filepath.Join(member, file), nil, 0o600)))
+	must(t, errors.Join(note(dir), StartOver(dir, data, component.Founders(spec))))
+	if _, err := os.Stat(member); err == nil {
+		t.Fatal("the next member has the data of this one")
+	}
+}
+
+// TestLinkToEtcdsDiskStays, or the next member would be on another disk than its owner has chosen.
+func TestLinkToEtcdsDiskStays(t *testing.T) {
+	t.Parallel()
+	data, fast := t.TempDir(), t.TempDir()
+	must(t, os.Symlink(fast, filepath.Join(data, etcdDir)))
+	for _, file := range []string{"first", "second"} {
+		startsOver(t, data, file, NoteRejoin)
+		_, link := os.Readlink(filepath.Join(data, etcdDir))
+		_, kept := os.Stat(filepath.Join(data, leftDir, etcdDir, "member", file))
+		must(t, errors.Join(link, kept))
+	}
+}
+
+// TestRepeatedRebuildKeepsTheOldData: who has mended the wrong side of an alarm has no other copy.
+func TestRepeatedRebuildKeepsTheOldData(t *testing.T) {
+	t.Parallel()
+	data := t.TempDir()
+	startsOver(t, data, "voter", NoteRejoin)
+	startsOver(t, data, "learner", NoteTakenBack)
+	startsOver(t, data, "ordered too", func(dir string) error { return errors.Join(NoteTakenBack(dir), NoteRejoin(dir)) })
+	_, err := os.Stat(filepath.Join(data, leftDir, etcdDir, "member", "voter"))
+	must(t, err)
+}

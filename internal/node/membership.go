@@ -308,7 +308,7 @@ func (a *Agent) finishJoin(ctx context.Context) {
 		}
 		// Only its new member was taken back: the node is in the cluster, and asks for another.
 		if a.member != nil {
-			a.retry(ctx, "note that this node needs a new etcd member", func(context.Context) error { return membership.NoteRejoin(a.etc) })
+			a.retry(ctx, "note that this node needs a new etcd member", func(context.Context) error { return membership.NoteTakenBack(a.etc) })
 		}
 	}
 	if err := membership.Joined(component.EtcDir); err != nil {
