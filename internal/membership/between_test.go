@@ -196,3 +196,54 @@ func enterAll(ctx context.Context, s *Service, lease int64, machine func(int) (R
 	}
 	all.Wait()
 }
+
+// TestRemovedNodeIsNotRebuilt at a server whose disk lists it yet: when that join was taken back the node would be listed again.
+func TestRemovedNodeIsNotRebuilt(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, 2)
+	w.livesAsLeader(t)
+	must(t, Disk{Spec: w.spec, Name: "cp1"}.Write(w.service.Dir))
+	_, err := w.service.Remove(within(t), Removal{Name: "cp2"})
+	must(t, err)
+	_, err = w.service.Rejoin(within(t), RejoinRequest{Name: "cp2"})
+	w.falls(t, "cp2")
+	must(t, w.service.sweep(within(t)))
+	if _, listed := w.now(t).Node("cp2"); listed {
+		t.Error("cp2 is back in cluster.yaml")
+	}
+	wants(t, err, cluster.ExitUsage, `has no node "cp2"`)
+}
+
+// TestReplacementHearsThatItWasTakenBack: its name is listed all the same, for the node that it was to replace.
+func TestReplacementHearsThatItWasTakenBack(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, 1)
+	w.livesAsLeader(t)
+	r := w.workerJoins(t, "w1", "198.18.0.150")
+	w.falls(t, "w1")
+	must(t, w.service.sweep(within(t)))
+	_, err := w.service.Progress(within(t), Report{Name: r.Name, Address: r.Address, Ready: true})
+	wants(t, err, cluster.ExitRefused, "taken back")
+}
+
+// TestLastBalancerStaysWhileAnotherJoins: that one may never come, and could not be taken back then.
+func TestLastBalancerStaysWhileAnotherJoins(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, 1)
+	w.livesAsLeader(t)
+	must(t, w.service.Register.Change(within(t), "test", func(*cluster.Spec) (*cluster.Spec, error) {
+		return cluster.Parse("test", []byte("apiVersion: kuorum.dev/v1alpha1\nkind: Cluster\nmetadata: {name: demo}\nspec: {servers: 1, endpoint: {type: haproxy}}\n"))
+	}))
+	remove := func(name string) error {
+		_, err := w.service.Remove(within(t), Removal{Name: name})
+		return err
+	}
+	must(t, remove("lb2"))
+	r, _ := w.asks(t, cluster.RoleBalancer, "lb3", "198.18.0.150")
+	_, err := w.service.Join(within(t), r)
+	must(t, err)
+	wants(t, remove("lb1"), cluster.ExitRefused, "the last balancer")
+	_, err = w.service.Progress(within(t), Report{Name: r.Name, Ready: true})
+	must(t, err)
+	must(t, remove("lb1"))
+}

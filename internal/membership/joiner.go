@@ -314,7 +314,7 @@ func (f Finish) Run(ctx context.Context) error {
 
 // report is one sign of life, to the first server that takes it.
 func (f Finish) report(ctx context.Context) (Progress, error) {
-	r := Report{Name: f.Self.Name}
+	r := Report{Name: f.Self.Name, Address: f.Self.Address}
 	s, err := f.Status(ctx)
 	if err == nil {
 		r.Ready, r.Etcd = s.Ready, s.Etcd

@@ -81,9 +81,10 @@ type Admission struct {
 
 // Report is how far the node that joins is, by itself.
 type Report struct {
-	Name  string              `json:"name"`
-	Ready bool                `json:"ready"`
-	Etcd  *cluster.EtcdStatus `json:"etcd,omitempty"`
+	Name    string              `json:"name"`
+	Address string              `json:"address,omitempty"` // with which it has joined; an older version does not tell
+	Ready   bool                `json:"ready"`
+	Etcd    *cluster.EtcdStatus `json:"etcd,omitempty"`
 }
 
 // Progress is how far a join is.

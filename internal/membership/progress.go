@@ -27,7 +27,7 @@ func (s *Service) Progress(ctx context.Context, r Report) (Progress, error) {
 	}
 	j, under := joins[r.Name]
 	if !under {
-		return s.settled(ctx, r.Name)
+		return s.settled(ctx, r)
 	}
 	if mute := j.PeerURL != "" && !answers(r); mute && !j.At.IsZero() && time.Since(j.At).Abs() > muteLife {
 		return Progress{Waits: fmt.Sprintf("its etcd does not answer, %v after the join has begun, which is taken back", muteLife)}, nil
@@ -52,7 +52,7 @@ func (s *Service) Progress(ctx context.Context, r Report) (Progress, error) {
 		return Progress{}, err
 	}
 	if !done { // another report, or the sweep, came first
-		return s.settled(ctx, r.Name)
+		return s.settled(ctx, r)
 	}
 	s.Log.Info("a machine has joined", "node", r.Name)
 	return Progress{Done: true, Percent: 100}, nil
@@ -70,15 +70,31 @@ func (s *Service) noOtherJoin(ctx context.Context, name string) error {
 	return nil
 }
 
+// dispensable fails for a node without which cluster.yaml would be wrong. Balancers that still join do not count: they may never come.
+func (s *Service) dispensable(ctx context.Context, spec *cluster.Spec, name string) error {
+	joins, _, err := s.Register.joins(ctx)
+	if err != nil {
+		return err
+	}
+	joined := *spec
+	joined.Spec.Nodes = slices.DeleteFunc(slices.Clone(spec.Spec.Nodes), func(n cluster.Node) bool {
+		j := joins[n.Name]
+		return j.Role == cluster.RoleBalancer && j.Replaces == nil
+	})
+	_, err = joined.Without(name)
+	return err
+}
+
 // settled is the progress of a node that has no join under way: it is in
 // cluster.yaml and, if it has a member, votes; or its join was taken back.
-func (s *Service) settled(ctx context.Context, name string) (Progress, error) {
+func (s *Service) settled(ctx context.Context, r Report) (Progress, error) {
 	spec, err := s.Register.Spec(ctx)
 	if err != nil {
 		return Progress{}, err
 	}
-	node, in := spec.Node(name)
-	if in && spec.HasMember(node) { // one that it replaces may be in cluster.yaml still
+	node, in := spec.Node(r.Name) // or the one that it was to replace
+	in = in && (r.Address == "" || r.Address == node.Address || slices.Contains(node.Moved.From, r.Address))
+	if in && spec.HasMember(node) {
 		m, err := s.memberAt(ctx, peerURL(node))
 		if err != nil {
 			return Progress{}, err
@@ -86,7 +102,7 @@ func (s *Service) settled(ctx context.Context, name string) (Progress, error) {
 		in = m.ID != "" && !m.Learner
 	}
 	if !in {
-		return Progress{}, takenBack(name)
+		return Progress{}, takenBack(r.Name)
 	}
 	return Progress{Done: true, Percent: 100}, nil
 }

@@ -43,7 +43,7 @@ func (s *Service) Remove(ctx context.Context, r Removal) (Removed, error) {
 			What: r.Name + " cannot remove itself", Do: "ask another server", Exit: cluster.ExitRefused,
 		}
 	}
-	if _, err := spec.Without(r.Name); err != nil {
+	if err := s.dispensable(ctx, spec, r.Name); err != nil {
 		return Removed{}, err
 	}
 	sums, err := s.guard(ctx, spec, node, r.Force)
