@@ -17,10 +17,11 @@ const (
 	Prerouting Hook = iota // all that come in, before a route is looked for
 	Input                  // those that are for this machine
 	Forward                // those that it passes on
+	Output                 // those that it sends itself
 )
 
 // String is what nft calls it.
-func (h Hook) String() string { return [...]string{"prerouting", "input", "forward"}[h] }
+func (h Hook) String() string { return [...]string{"prerouting", "input", "forward", "output"}[h] }
 
 // AddBaseChain makes a chain that filters packets at a hook, after those with a lower priority. It accepts what no rule drops.
 func (x *Transaction) AddBaseChain(name string, hook Hook, priority int32) {

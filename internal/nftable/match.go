@@ -188,6 +188,20 @@ func FindsNeighbour() Term {
 	return kind.term(fmt.Sprintf("%d-%d", solicitation, advertisement), between([]byte{solicitation}, []byte{advertisement})...)
 }
 
+// IsReset matches packets of TCP that abort a connection.
+func IsReset() Term {
+	const offset, rst = 13, 0x04
+	flags := Field{"tcp flags", transport(TCP), expr.PayloadBaseTransportHeader, offset, nftables.TypeTCPFlag}
+	return flags.term("rst", mask([]byte{rst}), compare(expr.CmpOpNeq, []byte{0}))
+}
+
+// SentBy matches packets at the hook Output whose socket was opened by a process with that ID of a group.
+func SentBy(group uint32) Term {
+	return Term{words: fmt.Sprint("meta skgid ", group), expressions: []expr.Any{
+		&expr.Meta{Key: expr.MetaKeySKGID, Register: register}, compare(expr.CmpOpEq, binary.NativeEndian.AppendUint32(nil, group)),
+	}}
+}
+
 // Established matches packets of connections that the kernel has seen answered, and those that belong with one, as its ICMP errors do.
 func Established() Term {
 	return tracked("state established,related", expr.CtKeySTATE, expr.CtStateBitESTABLISHED|expr.CtStateBitRELATED)

@@ -171,6 +171,8 @@ func TestRealResetAndTimeout(t *testing.T) {
 	x, key := friends("friends"), []Field{IPv4.Destination(), TCP.Port()}
 	x.AddSet("shut", Set{Key: key, Timeout: 2 * time.Second})
 	x.AddRule("in", In("shut", key...), Reset())
+	x.AddBaseChain("out", Output, 0)
+	x.AddRule("out", SentBy(4321), IsReset(), Accept())
 	n := testnet.New(t).Namespace
 	commit(t, n, x)
 	byNetlink := n.Run("nft", "list", "ruleset")
