@@ -145,12 +145,51 @@ func ResetSilent(port uint16, machine netip.Addr, after time.Duration) (int, err
 	if slices.ContainsFunc(connections, heard) || !slices.ContainsFunc(connections, connection.repeats) {
 		return 0, nil
 	}
+	return len(connections), destroyAll(connections)
+}
+
+// ResetOwned ends the connections of IPv4 that one process has with peer, as ResetSilent does. One that does not run has none.
+func ResetOwned(pid int, peer netip.AddrPort) error {
+	connections, err := connectionsAt(peer.Port())
+	if err != nil {
+		return fmt.Errorf("cannot ask the kernel for TCP connections: %w", err)
+	}
+	connections = slices.DeleteFunc(connections, func(c connection) bool { return c.peer != peer.Addr() })
+	if len(connections) == 0 {
+		return nil
+	}
+	open, err := openFiles(pid)
+	if err != nil {
+		return fmt.Errorf("cannot list the sockets of process %d: %w", pid, err)
+	}
+	return destroyAll(slices.DeleteFunc(connections, func(c connection) bool { return !open[fmt.Sprintf("socket:[%d]", c.inode)] }))
+}
+
+// openFiles are those of a process, by what proc_pid_fd(5) calls them.
+func openFiles(pid int) (map[string]bool, error) {
+	dir := fmt.Sprintf("/proc/%d/fd/", pid)
+	entries, err := os.ReadDir(dir)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, err
+	}
+	open := map[string]bool{}
+	for _, entry := range entries {
+		name, err := os.Readlink(dir + entry.Name())
+		if err != nil && !errors.Is(err, fs.ErrNotExist) { // it may have been closed meanwhile
+			return nil, err
+		}
+		open[name] = true
+	}
+	return open, nil
+}
+
+func destroyAll(connections []connection) error {
 	for _, c := range connections {
 		if err := c.destroy(); err != nil && !errors.Is(err, unix.ENOENT) { // it may have ended meanwhile
-			return 0, fmt.Errorf("cannot end a connection with %s: %w", machine, err)
+			return fmt.Errorf("cannot end a connection with %s: %w", c.peer, err)
 		}
 	}
-	return len(connections), nil
+	return nil
 }
 
 // TryReset tells whether the kernel has what ResetSilent needs. It ends no connection, and needs no rights.
@@ -167,9 +206,10 @@ func TryReset() error {
 
 // connection is an established one of TCP.
 type connection struct {
-	peer netip.Addr
-	id   []byte // struct inet_diag_sockid
-	info unix.TCPInfo
+	peer  netip.Addr
+	id    []byte // struct inet_diag_sockid
+	inode uint32 // of its socket
+	info  unix.TCPInfo
 }
 
 func (c connection) repeats() bool { return c.info.Unacked > 0 && c.info.Retransmits > 0 }
@@ -218,7 +258,7 @@ func eitherPort(port uint16) []byte {
 
 // parseConnection reads a struct inet_diag_msg and what follows it.
 func parseConnection(answer []byte) (connection, error) {
-	const size, id, destination, idEnd = 72, 4, 24, 52
+	const size, id, destination, idEnd, inode = 72, 4, 24, 52, 68
 	if len(answer) < size {
 		return connection{}, fmt.Errorf("an answer has %d bytes, not %d", len(answer), size)
 	}
@@ -226,7 +266,7 @@ func parseConnection(answer []byte) (connection, error) {
 	if err != nil {
 		return connection{}, err
 	}
-	c := connection{peer: netip.AddrFrom4([4]byte(answer[destination:])), id: answer[id:idEnd]}
+	c := connection{peer: netip.AddrFrom4([4]byte(answer[destination:])), id: answer[id:idEnd], inode: binary.NativeEndian.Uint32(answer[inode:])}
 	info := make([]byte, unix.SizeofTCPInfo) // older kernels know less of it
 	copy(info, attributes[netlink.INET_DIAG_INFO].Value)
 	// Bytes 6 and 7 are bit fields, which Go's struct has as padding, and package binary knows of none.

@@ -37,6 +37,8 @@ type Command struct {
 	// Hostname is what the program takes this machine to be called, in a UTS namespace of its own; "" means as the
 	// caller does. It needs CAP_SYS_ADMIN.
 	Hostname string
+	// Group is the ID of the program's primary group; 0 means as the caller. It needs CAP_SETGID.
+	Group uint32
 }
 
 // Process is a running process that this one started or adopted. It is held
@@ -79,7 +81,7 @@ func StartProcess(c Command) (*Process, error) {
 			Dir:   c.Dir,
 			Env:   c.Env,
 			Files: []uintptr{stdin.Fd(), out.Fd(), out.Fd()},
-			Sys:   &syscall.SysProcAttr{Setsid: true, PidFD: &pidfd},
+			Sys:   &syscall.SysProcAttr{Setsid: true, PidFD: &pidfd, Credential: c.credential()},
 		})
 	})
 	if err != nil {
@@ -95,6 +97,13 @@ func StartProcess(c Command) (*Process, error) {
 		return nil, errors.Join(fmt.Errorf("cannot watch %s: %w", c.Path, err), discard(pid, pidfd))
 	}
 	return p, nil
+}
+
+func (c Command) credential() *syscall.Credential {
+	if c.Group == 0 {
+		return nil
+	}
+	return &syscall.Credential{Uid: uint32(os.Geteuid()), Gid: c.Group, NoSetGroups: true} //nolint:gosec // IDs have 32 bits
 }
 
 // inherited forks in a thread that has the command's slack, niceness and host name: a child inherits those

@@ -174,6 +174,18 @@ func TestStartProcessHostname(t *testing.T) {
 	}
 }
 
+func TestStartProcessGroup(t *testing.T) {
+	if os.Geteuid() != 0 {
+		if _, err := StartProcess(Command{Path: sh, Group: 4321}); !errors.Is(err, unix.EPERM) {
+			t.Errorf("without root: %v", err)
+		}
+		return
+	}
+	if got := inherited(t, Command{Group: 4321}, "echo $(id -u):$(id -g)"); got != "0:4321" {
+		t.Errorf("the child runs as %q", got)
+	}
+}
+
 func TestExitText(t *testing.T) {
 	for _, tc := range []struct{ script, want string }{
 		{"exit 0", "exit status 0"},

@@ -251,7 +251,7 @@ func (s *Supervisor) launch(u *unit, r record) (*child, error) {
 	}
 	c, err := s.system.start(host.Command{
 		Path: u.Path, Args: u.Args, Env: append(slices.Clone(u.Env), r.variable()), Dir: u.Dir, Log: u.Log,
-		TimerSlack: u.TimerSlack, Nice: u.Nice, Hostname: u.Hostname,
+		TimerSlack: u.TimerSlack, Nice: u.Nice, Hostname: u.Hostname, Group: u.Group,
 	})
 	if err != nil {
 		if removeErr := s.removeRecord(u.Name); removeErr != nil {

@@ -49,6 +49,8 @@ type Process struct {
 	Nice int
 	// Hostname is what it takes the machine to be called, see host.Command.
 	Hostname string
+	// Group is the ID of its primary group, see host.Command.
+	Group uint32
 	// After names processes that must have been ready once, in the life of
 	// this supervisor, before this one starts.
 	After []string
