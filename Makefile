@@ -53,7 +53,7 @@ emulated:
 # The first of these have less than a second to spare. The next ones mostly wait for timers; the longest come first.
 native:
 	$(real) -p=1 $(addprefix ./internal/,fault tickle handover peerport)
-	$(real) -p=3 $(addprefix ./internal/,vrrp addresspool loadbalancer netpolicy etcd podnet relocation nftable testnet)
+	$(real) -p=3 $(addprefix ./internal/,vrrp addresspool loadbalancer netpolicy etcd podnet relocation ejection nftable testnet)
 	$(real) -timeout=10m ./internal/export
 	$(summed) -count=1 -timeout=80m -tags lab ./test/lab
 

@@ -11,10 +11,15 @@ import (
 )
 
 func etcdLosses() []loss {
-	return []loss{{name: "power", goes: "fault kill leader"}, {name: "freeze", goes: "fault pause leader"}}
+	return []loss{
+		{name: "power", goes: "fault kill leader"},
+		{name: "freeze", goes: "fault pause leader"},
+		{name: "parted", goes: "fault cut leader --port 2380"},
+		{name: "reboot", goes: "lab reboot e1"},
+	}
 }
 
-// etcdNode tells what writers to the API see while the leader of three etcd nodes is lost for that long, n times in each way.
+// etcdNode tells what writers to the API see while one of three etcd nodes is lost for that long, n times in each way.
 func (b bench) etcdNode(names string, n int, length time.Duration) error {
 	chosen, err := choose(names, etcdLosses(), func(l loss) string { return l.name })
 	if err != nil {

@@ -16,7 +16,7 @@
 //	go run ./bench/lab calm [-for 30m]
 //	go run ./bench/lab outage [-n 5] [-for 60s] [-faults worker-cut,worker-freeze,server-cut,server-freeze,no-quorum]
 //	go run ./bench/lab service [-n 5] [-faults reboot,power,remove,remove-dead] [-lifecycle 'gracePeriod: 20s, toleration: 30s'] [-network 'connectTimeout: 2m']
-//	go run ./bench/lab etcd-node [-n 5] [-for 60s] [-faults power,freeze]
+//	go run ./bench/lab etcd-node [-n 5] [-for 60s] [-faults power,freeze,parted,reboot]
 package main
 
 import (

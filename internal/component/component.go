@@ -223,6 +223,8 @@ type Component struct {
 	// Hostname is for a program that signs leases with that and has no flag for it: they must tell the node, whatever its
 	// machine is called (ADR 0028).
 	Hostname string
+	// Group is the ID of a primary group other than root's, by which rules of nftables know the program's connections.
+	Group uint32
 }
 
 // What comes before the other programs of a machine, by Component.Nice.
@@ -286,6 +288,9 @@ func (c Component) Digest() string {
 		fmt.Fprintf(h, "trust %q", c.Trust)
 	}
 	fmt.Fprint(h, c.Hostname)
+	if c.Group != 0 {
+		fmt.Fprint(h, "group ", c.Group)
+	}
 	return hex.EncodeToString(h.Sum(nil)[:8])
 }
 

@@ -20,14 +20,12 @@ import (
 func apiserver(m Machine) Component {
 	s := m.Spec
 	var after []string
+	group := APIServerGroup
 	if s.HasMember(m.Node) {
-		after = []string{"etcd"}
+		after, group = []string{"etcd"}, 0
 	}
 	keys := apiserverEtcdFiles(s)
-	audit, audits := 100, 10 // MB, and older files, as the CIS benchmark has them
-	if m.Share.lab() {
-		audit, audits = 16, 3
-	}
+	audit, audits := auditLogs(m.Share)
 	args := []string{
 		"--bind-address=" + m.Node.Address,
 		"--advertise-address=" + m.Node.Address,
@@ -84,6 +82,7 @@ func apiserver(m Machine) Component {
 		Name:  "kube-apiserver",
 		Path:  m.bin("kube-apiserver"),
 		Nice:  beforePods,
+		Group: group,
 		Args:  slices.Concat(args, tolerations(s.Spec.Kubernetes.NodeLifecycle), featureGates(m)),
 		Heap:  largeHeap(),
 		After: after,
@@ -100,6 +99,14 @@ func apiserver(m Machine) Component {
 		// stopped is told to try again until it ends, and keeps it from ending.
 		StopTimeout: 3 * time.Second,
 	}
+}
+
+// auditLogs is how large one may be, and how many older ones are kept: as the CIS benchmark has them, but in a lab.
+func auditLogs(share Share) (megabytes, older int) {
+	if share.lab() {
+		return 16, 3
+	}
+	return 100, 10
 }
 
 func controllerManager(m Machine) Component {

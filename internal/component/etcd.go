@@ -66,6 +66,10 @@ func EtcdEndpoints(spec *cluster.Spec, node cluster.Node) []string {
 	return ClientURLs(spec)
 }
 
+// APIServerGroup is the Group of an API server without a member of its own (ADR 0066). Neither Debian nor systemd give that ID
+// to anybody, and a container with 65,536 of them has it.
+const APIServerGroup uint32 = 65529
+
 // EtcdFiles are paths of PEM files that somebody shows to etcd, or trusts it by.
 type EtcdFiles struct {
 	CA, Cert, Key string

@@ -49,13 +49,13 @@ func ConnectTimeout(err error) Check {
 	return c
 }
 
-// SocketDestroy judges whether the kernel lets an agent end its etcd's connections (ADR 0059); err is what trying said.
+// SocketDestroy judges whether the kernel lets an agent end connections with members of etcd (ADR 0059, 0066); err is what trying said.
 // A cluster works without: it is a remark only.
 func SocketDestroy(err error) Check {
-	c := Check{Name: "sock-destroy", State: StateOK, Measured: "in the kernel", Why: "the agent ends etcd's connections with a silent member, so that it dials again"}
+	c := Check{Name: "sock-destroy", State: StateOK, Measured: "in the kernel", Why: "the agent ends connections with a member of etcd that is lost"}
 	if err != nil {
 		c.Measured = err.Error()
-		return c.found(StateOK, "after a long partition members of etcd may take two minutes to hear each other", "use a kernel with CONFIG_INET_DIAG_DESTROY")
+		return c.found(StateOK, "after a long partition members of etcd may take two minutes to hear each other, and API servers fail more requests when an etcd node is lost", "use a kernel with CONFIG_INET_DIAG_DESTROY")
 	}
 	return c
 }

@@ -3,12 +3,9 @@ package etcd
 import (
 	"context"
 	"log/slog"
-	"maps"
-	"net"
 	"net/netip"
 	"net/url"
 	"slices"
-	"strconv"
 	"sync"
 	"time"
 
@@ -54,7 +51,7 @@ func (w *LinkWatch) Run(ctx context.Context) {
 	for {
 		began := time.Now()
 		silences, err := host.Silences(w.Port)
-		rest := restAfter(began, w.Patience/2)
+		rest := max(w.Patience/2, min(restFactor*time.Since(began), longestRest))
 		if err != nil {
 			w.Log.Warn("a link that comes and goes is not noticed for a minute", "error", err)
 			rest = time.Minute
@@ -66,11 +63,6 @@ func (w *LinkWatch) Run(ctx context.Context) {
 			return
 		}
 	}
-}
-
-// restAfter is the pause after a look at the machine's connections that began then.
-func restAfter(began time.Time, least time.Duration) time.Duration {
-	return max(least, min(restFactor*time.Since(began), longestRest))
 }
 
 func (w *LinkWatch) judge(ctx context.Context, seen *flaps, now time.Time, silences map[netip.Addr]time.Duration) {
@@ -145,112 +137,4 @@ func isAt(m cluster.EtcdMember, address netip.Addr) bool {
 		u, err := url.Parse(text)
 		return err == nil && u.Hostname() == address.String()
 	})
-}
-
-// SilenceWatch ends the connections of this machine's programs with a member whose machine has fallen silent. An API server has
-// some sixty with each member, and goes on giving each its share of the requests for 10 s after the first that is lost on it (ADR 0066).
-type SilenceWatch struct {
-	Endpoints func() []string // client URLs of the members
-	Patience  time.Duration   // with a machine to which the kernel sends again
-	Log       *slog.Logger
-
-	unable sync.Once // it was logged that the kernel does not help
-}
-
-// Run looks up to four times in Patience until ctx ends.
-func (w *SilenceWatch) Run(ctx context.Context) {
-	seen := silent{}
-	for {
-		began := time.Now()
-		if err := w.look(ctx, seen); err != nil {
-			w.unable.Do(func() {
-				w.Log.Warn("requests may wait for 10 s when a machine of etcd is lost", "error", err)
-			})
-		}
-		if !pause.For(ctx, restAfter(began, w.Patience/4)) {
-			return
-		}
-	}
-}
-
-func (w *SilenceWatch) look(ctx context.Context, seen silent) error {
-	hosts := hostsByPort(w.Endpoints())
-	answers := map[netip.AddrPort]bool{}
-	for port := range hosts {
-		silences, err := host.Silences(port)
-		if err != nil {
-			return err
-		}
-		for peer, silence := range silences {
-			answers[netip.AddrPortFrom(peer, port)] = silence == 0
-		}
-	}
-	members := sync.OnceValue(func() []netip.AddrPort { return w.resolve(ctx, hosts) })
-	for _, member := range seen.lost(answers, w.Patience, members) {
-		n, err := host.ResetSilent(member.Port(), member.Addr(), w.Patience)
-		if err != nil {
-			return err
-		}
-		if n > 0 {
-			w.Log.Warn("connections with a silent member of etcd were ended", "member", member, "connections", n)
-		}
-	}
-	return nil
-}
-
-// hostsByPort leaves out what is no URL with a port, which no client could dial either.
-func hostsByPort(endpoints []string) map[uint16][]string {
-	hosts := map[uint16][]string{}
-	for _, text := range endpoints {
-		u, err := url.Parse(text)
-		if err != nil {
-			continue
-		}
-		if port, err := strconv.ParseUint(u.Port(), 10, 16); err == nil {
-			hosts[uint16(port)] = append(hosts[uint16(port)], u.Hostname())
-		}
-	}
-	return hosts
-}
-
-// resolve leaves out names that have no address in time.
-func (w *SilenceWatch) resolve(ctx context.Context, hosts map[uint16][]string) (members []netip.AddrPort) {
-	limited, cancel := context.WithTimeout(ctx, w.Patience)
-	defer cancel()
-	for port, names := range hosts {
-		for _, name := range names {
-			addresses, _ := net.DefaultResolver.LookupNetIP(limited, "ip4", name)
-			for _, a := range addresses {
-				members = append(members, netip.AddrPortFrom(a.Unmap(), port))
-			}
-		}
-	}
-	return members
-}
-
-// silent is since when machines have been so at every look. The kernel only knows when it has heard of one last, which on an idle
-// connection is long before a packet is lost.
-type silent map[netip.AddrPort]time.Time
-
-// lost takes who answers now, of all that there are connections with, and returns the members that have not for patience.
-// It returns none unless another member answers: requests would have nowhere to go, and may yet get through where they are.
-// members is called only when somebody has been silent for so long.
-func (s silent) lost(answers map[netip.AddrPort]bool, patience time.Duration, members func() []netip.AddrPort) (lost []netip.AddrPort) {
-	maps.DeleteFunc(s, func(peer netip.AddrPort, _ time.Time) bool {
-		does, connected := answers[peer]
-		return does || !connected
-	})
-	for peer, does := range answers {
-		switch since, known := s[peer]; {
-		case does:
-		case !known:
-			s[peer] = time.Now()
-		case time.Since(since) >= patience && slices.Contains(members(), peer):
-			lost = append(lost, peer)
-		}
-	}
-	if lost == nil || !slices.ContainsFunc(members(), func(m netip.AddrPort) bool { return answers[m] }) {
-		return nil
-	}
-	return lost
 }

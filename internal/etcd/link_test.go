@@ -4,9 +4,7 @@ import (
 	"net/netip"
 	"net/url"
 	"slices"
-	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 )
 
@@ -73,52 +71,4 @@ func address(t *testing.T, s *server) netip.Addr {
 		t.Fatal(err)
 	}
 	return netip.MustParseAddr(u.Hostname())
-}
-
-func TestWhoIsLost(t *testing.T) {
-	peers := []netip.AddrPort{netip.MustParseAddrPort("10.0.0.1:2379"), netip.MustParseAddrPort("10.0.0.2:2379"), netip.MustParseAddrPort("10.0.0.9:2379")}
-	members := func() []netip.AddrPort { return peers[:2] }
-	// Looks are half a second apart. Each has two members and a stranger: + answers, - is silent, . has no connection.
-	for name, c := range map[string]struct {
-		looks string
-		want  []netip.AddrPort
-	}{
-		"for a second":              {"-+. -+. -+.", peers[:1]},
-		"for less":                  {"++. -+. -+.", nil},
-		"now and then":              {"-+. ++. -+. -+.", nil},
-		"on new connections":        {"-+. .+. -+. -+.", nil},
-		"all":                       {"--. --. --.", nil},
-		"all, and then one is back": {"--. --. +-.", peers[1:2]},
-		"the only one":              {"-.. -.. -..", nil},
-		"a stranger":                {"++- ++- ++-", nil},
-		"all but a stranger":        {"--+ --+ --+", nil},
-	} {
-		synctest.Test(t, func(t *testing.T) {
-			var got []netip.AddrPort
-			seen := silent{}
-			for look := range strings.FieldsSeq(c.looks) {
-				answers := map[netip.AddrPort]bool{}
-				for i, sign := range look {
-					if sign != '.' {
-						answers[peers[i]] = sign == '+'
-					}
-				}
-				got = append(got, seen.lost(answers, time.Second, members)...)
-				<-time.After(time.Second / 2)
-			}
-			if !slices.Equal(got, c.want) {
-				t.Errorf("silent, %s: %v are lost, want %v", name, got, c.want)
-			}
-		})
-	}
-}
-
-func TestMembersByName(t *testing.T) {
-	w := SilenceWatch{Patience: time.Minute}
-	got := w.resolve(t.Context(), hostsByPort([]string{"https://10.0.0.1:2379", "https://localhost:12379", "https://[fd00::1]:2379", "https://10.0.0.2"}))
-	slices.SortFunc(got, netip.AddrPort.Compare)
-	want := []netip.AddrPort{netip.MustParseAddrPort("10.0.0.1:2379"), netip.MustParseAddrPort("127.0.0.1:12379")}
-	if !slices.Equal(slices.Compact(got), want) {
-		t.Errorf("members are at %v", got)
-	}
 }

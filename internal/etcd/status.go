@@ -3,6 +3,7 @@ package etcd
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"slices"
 	"strconv"
 	"strings"
@@ -46,13 +47,25 @@ func (c *Client) Agrees(ctx context.Context) bool {
 	answers := make([]bool, len(c.members))
 	var all sync.WaitGroup
 	for i, m := range c.members {
-		all.Go(func() {
-			_, err := pb.NewClusterClient(m.client.ActiveConnection()).MemberList(ctx, &pb.MemberListRequest{Linearizable: true})
-			answers[i] = err == nil
-		})
+		all.Go(func() { answers[i] = m.serves(ctx) == nil })
 	}
 	all.Wait()
 	return slices.Contains(answers, true)
+}
+
+// Serves is nil when the member at one of the client's endpoints has just heard from a quorum, and applied all that is
+// committed. That costs no member a write.
+func (c *Client) Serves(ctx context.Context, endpoint string) error {
+	i := slices.Index(c.config.Endpoints, endpoint)
+	if i < 0 {
+		return fmt.Errorf("%s is none of the endpoints %v", endpoint, c.config.Endpoints)
+	}
+	return c.members[i].serves(ctx)
+}
+
+func (m member) serves(ctx context.Context) error {
+	_, err := pb.NewClusterClient(m.client.ActiveConnection()).MemberList(ctx, &pb.MemberListRequest{Linearizable: true})
+	return err
 }
 
 // look is what a member says of itself.

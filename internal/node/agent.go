@@ -243,7 +243,7 @@ func processes(m component.Machine, components []component.Component) []supervis
 			Name: c.Name, Path: c.Path, Args: c.Args, Env: c.Environ(m), After: c.After, With: c.With,
 			Ready: c.Ready, Digest: c.Digest(), StopTimeout: c.StopTimeout,
 			Reload: supervise.Reloading{Signal: c.Reload.Signal, Digest: c.Loaded()},
-			Log:    filepath.Join(component.LogDir, c.Name+".log"), TimerSlack: c.TimerSlack, Nice: c.Nice, Hostname: c.Hostname,
+			Log:    filepath.Join(component.LogDir, c.Name+".log"), TimerSlack: c.TimerSlack, Nice: c.Nice, Hostname: c.Hostname, Group: c.Group,
 		})
 	}
 	return list
@@ -350,7 +350,7 @@ func (a *Agent) work(group *errgroup.Group, ctx context.Context) { //nolint:revi
 		background(group, ctx, a.watchSpec)
 	}
 	if a.server != nil && a.member == nil {
-		background(group, ctx, a.leaveSilent)
+		group.Go(func() error { return a.ejectMembers(ctx) })
 	}
 }
 

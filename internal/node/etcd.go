@@ -17,6 +17,7 @@ import (
 	"kuorum/internal/cluster"
 	"kuorum/internal/component"
 	"kuorum/internal/datadir"
+	"kuorum/internal/ejection"
 	"kuorum/internal/endpoint"
 	"kuorum/internal/etcd"
 	"kuorum/internal/kubeapi"
@@ -125,14 +126,22 @@ func etcdTLS(files component.EtcdFiles) (*tls.Config, error) {
 	return config, nil
 }
 
-// leaveSilent keeps the requests of a server without a member from machines of etcd that are lost. It waits for
-// one as long as members do for their leader, and long enough for TCP to have tried three times.
-func (a *Agent) leaveSilent(ctx context.Context) {
-	w := etcd.SilenceWatch{
-		Endpoints: func() []string { return component.ClientURLs(a.spec.Load()) },
-		Patience:  max(time.Second, time.Duration(a.machine.Spec.Spec.Etcd.ElectionTimeout)), Log: a.options.Log,
+// ejectMembers keeps the API server of a server without a member from those that do not serve. Each has more
+// than an election's timeout for that, and long enough for TCP to have tried three times.
+func (a *Agent) ejectMembers(ctx context.Context) error {
+	spec := a.machine.Spec // as the API server has it; a.server.etcd may know of other members
+	endpoints := component.ClientURLs(spec)
+	client, err := a.dialEtcd(component.EtcdFilesOf(spec, component.EtcDir), endpoints...)
+	if err != nil {
+		return err
 	}
-	w.Run(ctx)
+	defer func() { _ = client.Close() }() // it has only read
+	firewall := ejection.Firewall{Group: component.APIServerGroup, Process: func() int { return a.processOf("kube-apiserver") }}
+	ejection.Watch{
+		Endpoints: endpoints, Probe: client.Serves, Refuse: firewall.Refuse, Log: a.options.Log,
+		Every: max(400*time.Millisecond, time.Duration(spec.Spec.Etcd.ElectionTimeout)/2),
+	}.Run(ctx)
+	return nil
 }
 
 // external is an etcd that somebody else runs, as a server's agent knows it. It

@@ -72,6 +72,7 @@ func TestEtcdNodes(t *testing.T) {
 
 	w, end := l.underWrites(t, "apart")
 	w.patience = 12 * time.Second // etcd's leader is killed
+	t.Run("one is parted from its peers", l.partsEtcdNode)
 	t.Run("the leader's machine is off", func(t *testing.T) { l.losesEtcdLeader(t, w) })
 	t.Run("the leader's machine is rebooted", func(t *testing.T) {
 		l.inLull(t, "lab", "reboot", l.etcd(t).Leader)
@@ -119,6 +120,45 @@ func (l *lab) connectionsAreKnown(t *testing.T, node string) error {
 	return nil
 }
 
+// uses tells whether a server's API server has a connection with the member at an address.
+func (l *lab) uses(t *testing.T, server, member string) bool {
+	t.Helper()
+	return strings.Contains(l.on(t, server, "ss", "-Htnp", "state", "established", "dst", member), "kube-apiserver")
+}
+
+// awaitEjected waits until the API servers of those servers are kept from the member at an address.
+func (l *lab) awaitEjected(t *testing.T, member string, servers ...string) {
+	t.Helper()
+	patiently(t, 20*time.Second, func() error {
+		for _, server := range servers {
+			rules := l.tryOn(t, server, "nft", "list", "table", "inet", "kuorum-etcd-ejected").out
+			if uses := l.uses(t, server, member); uses || !strings.Contains(rules, strings.Replace(member, ":", " . ", 1)) {
+				return fmt.Errorf("%s has connections with %s: %v; and these rules: %s", server, member, uses, rules)
+			}
+		}
+		return nil
+	})
+}
+
+// partsEtcdNode: a member that servers reach and its peers do not would let every third request time out, for as long as that lasts.
+func (l *lab) partsEtcdNode(t *testing.T) {
+	leader := l.etcd(t).Leader
+	parted := slices.DeleteFunc([]string{"e1", "e2"}, func(name string) bool { return name == leader })[0]
+	l.run(t, "fault", "cut", parted, "--port", "2380")
+	t.Cleanup(func() {
+		l.run(t, "fault", "heal", "--all")
+		l.awaitVoters(t, "e1", "e2", "e3")
+		patiently(t, 30*time.Second, func() error {
+			if !l.uses(t, "cp1", memberAt(parted)) {
+				return errors.New("cp1 does not use " + parted + " again")
+			}
+			return nil
+		})
+	})
+	l.awaitEjected(t, memberAt(parted), "cp1", "cp2")
+	l.on(t, "cp1", "kuorum", "etcdctl", "endpoint", "status") // fails unless it reaches all three
+}
+
 func (l *lab) losesEtcdLeader(t *testing.T, w *writer) {
 	leader := l.etcd(t).Leader
 	l.run(t, "lab", "stop", "--power", leader)
@@ -129,15 +169,7 @@ func (l *lab) losesEtcdLeader(t *testing.T, w *writer) {
 		patiently(t, 20*time.Second, func() error { return l.connectionsAreKnown(t, leader) })
 	})
 	l.awaitEtcd(t, "degraded")
-	patiently(t, 20*time.Second, func() error {
-		for _, server := range []string{"cp1", "cp2"} {
-			left := l.connectionsWith(t, server, leader)
-			if len(left) > 0 || !strings.Contains(l.run(t, "logs", server, "agent"), "with a silent member of etcd were ended") {
-				return fmt.Errorf("the agent of %s has not ended the connections with %s: %d are left", server, leader, len(left))
-			}
-		}
-		return nil
-	})
+	l.awaitEjected(t, memberAt(leader), "cp1", "cp2")
 	w.goesOn(t)
 	other := "e1"
 	if leader == other {

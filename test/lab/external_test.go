@@ -214,11 +214,16 @@ func TestExternalEtcd(t *testing.T) {
 	}
 }
 
-// losesTheirs kills a follower, then another member, then the last, and starts them again when that has lasted for long.
+// losesTheirs freezes and kills a follower, then another member, then the last, and starts them again when that has lasted for long.
 func (l *lab) losesTheirs(t *testing.T, e *theirs) {
 	leader := l.etcd(t).Leader
 	followers := slices.DeleteFunc([]string{"m1", "m2", "m3"}, func(name string) bool { return name == leader })
+	if err := e.running[followers[0]].Process.Signal(syscall.SIGSTOP); err != nil {
+		t.Fatal(err)
+	}
+	l.awaitEjected(t, strings.TrimPrefix(theirURL(theirPorts()[followers[0]]), "https://"), "cp1")
 	w, end := l.underWrites(t, "loss")
+	w.goesOn(t)
 	e.kill(followers[0])
 	l.awaitStatus(t, "degraded", "etcd-down ")
 	s := l.status(t)

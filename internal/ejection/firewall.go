@@ -1,0 +1,93 @@
+package ejection
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"net/url"
+	"strconv"
+	"time"
+
+	"kuorum/internal/host"
+	"kuorum/internal/nftable"
+)
+
+const (
+	// lasts is when the kernel forgets a refusal: an API server must not depend on an agent that has died or stands still.
+	lasts      = 15 * time.Second
+	lookupWait = time.Second
+	// beforeNAT is a priority at which packets for a member that has moved still have the address that was dialled (ADR 0021).
+	beforeNAT = -150
+)
+
+// Firewall stands between one program of this machine and members of etcd. All others reach them as ever: the probes, and
+// whoever comes with etcdctl to see what is wrong.
+type Firewall struct {
+	Group   uint32           // that the program runs with, and no other
+	Process func() (pid int) // 0: it does not run
+}
+
+// Refuse ends the program's connections with these endpoints, and refuses it new ones for 15 s or until the next call. With none it leaves nothing in the
+// kernel. It does all that it can, and tells the rest. It needs CAP_NET_ADMIN and CAP_SYS_PTRACE, and blocks while names are looked up or somebody else changes nftables.
+func (f Firewall) Refuse(ctx context.Context, endpoints []string) error {
+	var members []netip.AddrPort
+	var failed []error
+	for _, endpoint := range endpoints {
+		member, err := resolve(ctx, endpoint)
+		if err != nil {
+			failed = append(failed, fmt.Errorf("cannot tell where %s is: %w", endpoint, err))
+			continue
+		}
+		members = append(members, member)
+	}
+	failed = append(failed, f.rules(members).Commit(0))
+	// The rules end a connection with the next packet that it sends. That costs a request, and a watch sends none.
+	for _, member := range members {
+		failed = append(failed, host.ResetOwned(f.Process(), member))
+	}
+	return errors.Join(failed...)
+}
+
+func (f Firewall) rules(members []netip.AddrPort) nftable.Transaction {
+	x := nftable.Transaction{Table: nftable.Table{Family: nftable.Inet, Name: "kuorum-etcd-ejected"}}
+	x.DeleteTable()
+	if len(members) == 0 {
+		return x
+	}
+	key := []nftable.Field{nftable.IPv4.Destination(), nftable.TCP.Port()}
+	x.AddTable()
+	x.AddSet("ejected", nftable.Set{Key: key, Timeout: lasts, Comment: "members of etcd that do not serve, while others do"})
+	for _, member := range members {
+		x.AddElements("ejected", []string{fmt.Sprint(member.Addr(), " . ", member.Port())})
+	}
+	x.AddBaseChain("out", nftable.Output, beforeNAT)
+	x.AddRule("out", nftable.IsReset(), nftable.Accept()) // a member that stops waits until its clients are gone
+	x.AddRule("out", nftable.SentBy(f.Group), nftable.In("ejected", key...), nftable.Reset())
+	return x
+}
+
+// resolve fails for a name with several addresses: the probes have met one of them, and the others may serve.
+func resolve(ctx context.Context, endpoint string) (netip.AddrPort, error) {
+	u, err := url.Parse(endpoint)
+	if err != nil {
+		return netip.AddrPort{}, err
+	}
+	port, err := strconv.ParseUint(u.Port(), 10, 16)
+	if err != nil {
+		return netip.AddrPort{}, errors.New("it has no port")
+	}
+	limited, cancel := context.WithTimeout(ctx, lookupWait)
+	defer cancel()
+	addresses, err := net.DefaultResolver.LookupNetIP(limited, "ip4", u.Hostname())
+	if err != nil {
+		return netip.AddrPort{}, err
+	}
+	for _, other := range addresses {
+		if other != addresses[0] {
+			return netip.AddrPort{}, fmt.Errorf("it has several addresses: %v", addresses)
+		}
+	}
+	return netip.AddrPortFrom(addresses[0].Unmap(), uint16(port)), nil
+}
