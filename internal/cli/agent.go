@@ -23,6 +23,7 @@ import (
 	"kuorum/internal/node"
 	"kuorum/internal/podnet"
 	"kuorum/internal/relay"
+	"kuorum/internal/spool"
 	"kuorum/internal/vrrp"
 )
 
@@ -123,9 +124,12 @@ func (a *app) endpointCommand() *cobra.Command {
 // endpoint keeps what must outlive the agent: the API's address, and those of Services.
 func (a *app) endpoint(ctx context.Context, file, services string) error {
 	relay.AddProcessor()
-	repeaters := func(router vrrp.Config) vrrp.Repeater { return vrrp.NewRepeater(router, a.logger()) }
+	spooled := spool.New(a.process.Err)
+	defer spooled.Close()
+	log := loggerTo(spooled)
+	repeaters := func(router vrrp.Config) vrrp.Repeater { return vrrp.NewRepeater(router, log) }
 	if services == "" {
-		return endpoint.Run(ctx, file, repeaters, a.logger())
+		return endpoint.Run(ctx, file, repeaters, log)
 	}
 	place, err := addresspool.ReadPlace(services)
 	if err != nil {
@@ -136,8 +140,8 @@ func (a *app) endpoint(ctx context.Context, file, services string) error {
 	var holding sync.WaitGroup
 	defer holding.Wait()
 	defer cancel()
-	holding.Go(func() { place.Hold(ctx, api, repeaters, a.logger()) })
-	return endpoint.Run(ctx, file, repeaters, a.logger())
+	holding.Go(func() { place.Hold(ctx, api, repeaters, log) })
+	return endpoint.Run(ctx, file, repeaters, log)
 }
 
 // policyPlugin is what containerd calls by its name for each pod that starts or ends, see podnet. It is no command: to make

@@ -282,10 +282,10 @@ func (a *app) inMachine(ctx context.Context, l *lab.Lab, name string, argv []str
 // A machine does not go off before all that ran on it was waited for, and a process that stands still waits for nobody.
 func keepRunning() { signal.Ignore(syscall.SIGTSTP, syscall.SIGTTIN, syscall.SIGTTOU) }
 
-// logger writes one line of text an event, for files that people read.
-func (a *app) logger() *slog.Logger {
-	return slog.New(slog.NewTextHandler(a.process.Err, nil))
-}
+func (a *app) logger() *slog.Logger { return loggerTo(a.process.Err) }
+
+// loggerTo writes one line of text an event, for files that people read.
+func loggerTo(w io.Writer) *slog.Logger { return slog.New(slog.NewTextHandler(w, nil)) }
 
 var errNoMachine = errors.New("no machine of the lab is on")
 
