@@ -266,7 +266,8 @@ func (m *member) hangs(now time.Time) bool {
 }
 
 // stuck takes their clients from the backends that do not work while another does. It may be a disk that hangs, and
-// etcd with it: who has asked there would wait for seconds.
+// etcd with it: who has asked there would wait for seconds. But most stalls of a disk are over within Timeout, and a write that is cut off
+// cannot just be sent again: so long one that says it is ready only gets no new clients.
 func (p *pool) stuck(now time.Time) []event {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -278,7 +279,11 @@ func (p *pool) stuck(now time.Time) []event {
 		if !m.idle {
 			m.stumble(now)
 		}
-		m.awaited, m.idle = time.Time{}, true
+		m.idle = true
+		if m.state == Healthy && m.late < time.Duration(p.cfg.Timeout) {
+			continue
+		}
+		m.awaited = time.Time{}
 		if cut := m.drop(); len(cut) > 0 {
 			events = append(events, event{m.Backend, m.state, m.state, "its clients wait, and others work", cut})
 		}

@@ -95,24 +95,25 @@ type hang struct {
 }
 
 // TestHangingServerIsLeft: a server whose etcd hangs, for a disk that does, answers pings. Its clients are sent to
-// another as soon as that has shown that it works, and not while it is no better.
+// another that has shown that it works, after a second unless it says itself that it is ill, and not while it is no better.
 func TestHangingServerIsLeft(t *testing.T) {
 	const ms = time.Millisecond
 	tests := map[string]struct {
 		hang
 		want time.Duration // zero: the client stays
 	}{
-		"it says nothing":                   {hang{first: always(hanging), second: always(ready)}, hangingFor + leastHang},
+		"it says nothing":                   {hang{first: always(hanging), second: always(ready)}, hangingFor + time.Second},
 		"it says that it is ill":            {hang{first: always(ill), second: always(ready)}, leastHang},
 		"and nobody waits":                  {hang{first: always(ill), second: always(ready), answers: true}, leastHang},
-		"after an election":                 {hang{first: always(hanging), second: until(400*ms, hanging, ready)}, 400*ms + leastHang},
-		"the balancer's machine is busy":    {hang{first: always(hanging), second: always(ready), crowded: true}, hangingFor + leastHang},
+		"after an election":                 {hang{first: always(hanging), second: until(400*ms, hanging, ready)}, 400*ms + time.Second},
+		"the balancer's machine is busy":    {hang{first: always(hanging), second: always(ready), crowded: true}, hangingFor + time.Second},
 		"and it says that it is ill":        {hang{first: always(ill), second: always(ready), crowded: true}, leastHang},
-		"it has no processor at first":      {hang{first: until(500*ms, starved, hanging), second: always(ready)}, 500*ms + leastHang - cachePause},
+		"it has no processor at first":      {hang{first: until(500*ms, starved, hanging), second: always(ready)}, 500*ms + time.Second - cachePause},
 		"it has no processor":               {hang: hang{first: always(starved), second: always(ready)}},
 		"it has too much to do":             {hang: hang{first: always(swamped), second: always(ready)}},
 		"it works, and takes long":          {hang: hang{first: always(ready), second: always(ready)}},
 		"it works, a bit later":             {hang: hang{first: until(300*ms, hanging, ready), second: always(ready)}},
+		"its disk stalls for a moment":      {hang: hang{first: until(900*ms, hanging, ready), second: always(ready)}},
 		"it stops":                          {hang: hang{first: always(unready), second: always(ready)}},
 		"it is about to stop":               {hang: hang{first: always(hanging), second: always(ready), leaving: true}},
 		"it has just started":               {hang: hang{first: always(hanging), second: always(ready), young: true}},
@@ -127,7 +128,7 @@ func TestHangingServerIsLeft(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				p := twoThatWork(t.Context())
-				if cut := tt.play(t, p, time.Second); cut < tt.want || cut > tt.want+3*listenInterval || tt.want == 0 && cut > 0 {
+				if cut := tt.play(t, p, time.Second+tt.want); cut < tt.want || cut > tt.want+3*listenInterval || tt.want == 0 && cut > 0 {
 					t.Errorf("cut after %v, want %v", cut, tt.want)
 				}
 			})
@@ -151,8 +152,8 @@ func TestWhatIsLearntFromAHang(t *testing.T) {
 				p := twoThatWork(t.Context())
 				hang{first: tt.before, second: always(ready)}.play(t, p, 3*time.Second)
 				p.members[0].unsteady = time.Time{}
-				want := hangingFor + leastHang + tt.more
-				if cut := (hang{first: always(hanging), second: always(ready)}).play(t, p, 2*time.Second); cut < want || cut > want+4*listenInterval {
+				want := leastHang + tt.more
+				if cut := (hang{first: always(ill), second: always(ready)}).play(t, p, 2*time.Second); cut < want || cut > want+4*listenInterval {
 					t.Errorf("cut after %v, want %v", cut, want)
 				}
 			})
@@ -160,18 +161,21 @@ func TestWhatIsLearntFromAHang(t *testing.T) {
 	}
 }
 
-// Who was sent away must not come back to it, for all that it has the fewest connections now, and the other has stumbled.
+// It gets no new clients even before it loses those that it has. Who was sent away must not come back to it, for all that it has the
+// fewest connections now, and the other has stumbled.
 func TestHangingServerGetsNoClients(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		p := twoThatWork(t.Context())
-		hang{first: always(hanging), second: always(ready)}.play(t, p, time.Second)
-		p.members[1].unsteady = time.Now().Add(unsteadyFor)
-		for range 2 {
-			if m, _ := p.acquire(nil); m != p.members[1] {
-				t.Errorf("a client is led to %s", m.Name)
+	for _, length := range []time.Duration{time.Second / 2, 2 * time.Second} {
+		synctest.Test(t, func(t *testing.T) {
+			p := twoThatWork(t.Context())
+			hang{first: always(hanging), second: always(ready)}.play(t, p, length)
+			p.members[1].unsteady = time.Now().Add(unsteadyFor)
+			for range 2 {
+				if m, _ := p.acquire(nil); m != p.members[1] {
+					t.Errorf("after %v a client is led to %s", length, m.Name)
+				}
 			}
-		}
-	})
+		})
+	}
 }
 
 func twoThatWork(ctx context.Context) *pool {
