@@ -24,7 +24,7 @@ const (
 	// hangingFor is how long a client waits before all backends are asked to do some work, and
 	// provenFor how long one that has done it is not asked again: requests may take long.
 	hangingFor, provenFor = 100 * time.Millisecond, 500 * time.Millisecond
-	// leastHang is how much later than another one may do it, counted as member.late is. A disk that stands
+	// leastHang is how much later than another one may do it and still get new clients, counted as member.late is. A disk that stands
 	// still for a moment, or a long way, is no reason to send clients elsewhere.
 	leastHang = 6 * cachePause
 	// cachePause is from one read of a backend's cache to the next, see try.

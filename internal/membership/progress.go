@@ -70,7 +70,7 @@ func (s *Service) noOtherJoin(ctx context.Context, name string) error {
 	return nil
 }
 
-// dispensable fails for a node without which cluster.yaml would be wrong. Balancers that still join do not count: they may never come.
+// dispensable fails for a node without which cluster.yaml would be wrong. New balancers that still join do not count: they may never come.
 func (s *Service) dispensable(ctx context.Context, spec *cluster.Spec, name string) error {
 	joins, _, err := s.Register.joins(ctx)
 	if err != nil {
