@@ -64,8 +64,11 @@ runner:
 smoke: needs bundle build runner ## run some specs of upstream's conformance suite, as root
 	$(runner) -smoke
 
+# The variable of that name as one word of the shell, whatever is in it.
+verbatim = '$(subst ','\'',$(value $1))'
+
 conformance: needs bundle build runner ## run all of it: FOCUS=REGEXP SKIP=REGEXP TIMES=N RESUME=1 NETWORK=vxlan|host-gw DISRUPTIVE=1 SCTP=1
-	$(runner) $(if $(FOCUS),-focus '$(FOCUS)') $(if $(SKIP),-skip '$(SKIP)') $(if $(TIMES),-times $(TIMES)) $(if $(RESUME),-resume) $(if $(NETWORK),-network $(NETWORK)) $(if $(DISRUPTIVE),-disruptive) $(if $(SCTP),-sctp)
+	$(runner) -focus $(call verbatim,FOCUS) -skip $(call verbatim,SKIP) $(if $(TIMES),-times $(TIMES)) $(if $(RESUME),-resume) $(if $(NETWORK),-network $(NETWORK)) $(if $(DISRUPTIVE),-disruptive) $(if $(SCTP),-sctp)
 
 lint: ## check style, with .golangci.yml
 	$(lint) run ./...

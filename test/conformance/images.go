@@ -147,9 +147,33 @@ func packagesDir(debs string, packages []string) string {
 	return filepath.Join(debs, hex.EncodeToString(sum[:8]))
 }
 
-// fetch has apt find out what a machine without any package would need for these. It needs the
-// host's network; all else can be done in the lab's.
+// fetch leaves in packagesDir one version of each package. It needs the host's network; all else can be done in the lab's.
 func fetch(ctx context.Context, debs string, packages []string) error {
+	dir := packagesDir(debs, packages)
+	if err := download(ctx, debs, packages); err != nil || !hasTwoVersions(dir) {
+		return err
+	}
+	if err := os.RemoveAll(dir); err != nil { // apt puts an update beside what it replaces
+		return err
+	}
+	return download(ctx, debs, packages)
+}
+
+func hasTwoVersions(dir string) bool {
+	files, _ := os.ReadDir(dir) // whoever unpacks them finds out what is wrong
+	seen := map[string]bool{}
+	for _, file := range files {
+		name, _, _ := strings.Cut(file.Name(), "_")
+		if seen[name] {
+			return true
+		}
+		seen[name] = true
+	}
+	return false
+}
+
+// download has apt find out what a machine without any package would need for these.
+func download(ctx context.Context, debs string, packages []string) error {
 	dir := packagesDir(debs, packages)
 	if err := os.MkdirAll(filepath.Join(dir, "partial"), 0o755); err != nil {
 		return err

@@ -2,8 +2,11 @@ package main
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"time"
@@ -11,8 +14,8 @@ import (
 
 // inventory is what a machine has of what a suite might leave behind.
 type inventory struct {
-	processes, mounts, rules int
-	memory                   int // MiB of its processes' own
+	Processes, Mounts, Rules int
+	Memory                   int // MiB of its processes' own
 }
 
 // count prints an inventory on a machine. Chains may stay that do nothing: those of a Service that is gone, until
@@ -34,12 +37,50 @@ func (p place) inventories(ctx context.Context) (map[string]inventory, error) {
 	for _, m := range machines {
 		out, err := p.onMachine(ctx, m.Name, count).Output()
 		var i inventory
-		if _, odd := fmt.Sscan(string(out), &i.processes, &i.mounts, &i.rules, &i.memory); err != nil || odd != nil {
+		if _, odd := fmt.Sscan(string(out), &i.Processes, &i.Mounts, &i.Rules, &i.Memory); err != nil || odd != nil {
 			return nil, fmt.Errorf("cannot count what %s has: %w", m.Name, errors.Join(err, odd))
 		}
 		all[m.Name] = i
 	}
 	return all, nil
+}
+
+// baseline is what a lab had before the first spec of a run. It is kept with the results: a run that is resumed
+// must not take for normal what its first part has left behind.
+type baseline struct {
+	Lab      int // the pid of its switch
+	Machines map[string]inventory
+	Late     bool // the run was begun in another lab
+	Warm     bool // this lab has had all of the run before
+}
+
+const baselineFile = "before.json"
+
+// savedBaseline is the zero value, which is of no lab, if none can be read.
+func (p place) savedBaseline() baseline {
+	var b baseline
+	if text, err := os.ReadFile(filepath.Join(p.results, baselineFile)); err != nil || json.Unmarshal(text, &b) != nil {
+		return baseline{}
+	}
+	return b
+}
+
+// baseline is the one that this run has of this lab, or else a new one. previous is that of the run before, if any.
+func (p place) baseline(ctx context.Context, previous baseline) (baseline, error) {
+	lab, err := p.network(ctx)
+	saved := p.savedBaseline()
+	if err != nil || saved.Lab == lab {
+		return saved, err
+	}
+	b := baseline{Lab: lab, Late: saved.Lab != 0, Warm: previous.Lab == lab && !previous.Late}
+	if b.Machines, err = p.steady(ctx); err != nil {
+		return b, err
+	}
+	text, err := json.Marshal(b)
+	if err != nil {
+		return b, err
+	}
+	return b, os.WriteFile(filepath.Join(p.results, baselineFile), text, 0o644)
 }
 
 // steady are the inventories when they no longer change: the pod by which "up" has tried the lab is just ending.
@@ -71,13 +112,13 @@ func differ(a, b map[string]inventory) bool {
 
 // settle waits until the machines have no more processes, mounts and rules than before: namespaces that are
 // deleted take a while. What they have then is for the summary, with an error if it is still more.
-func (p place) settle(ctx context.Context, before map[string]inventory, warm bool) (summary string, err error) {
+func (p place) settle(ctx context.Context, before baseline) (summary string, err error) {
 	for end := time.Now().Add(5 * time.Minute); ; {
 		after, err := p.inventories(ctx)
 		if err != nil {
 			return "", err
 		}
-		summary, more := compare(before, after, warm)
+		summary, more := compare(before.Machines, after, before.Warm)
 		if !more {
 			return summary, nil
 		}
@@ -99,10 +140,10 @@ func compare(before, after map[string]inventory, warm bool) (summary string, mor
 	var had, have int
 	for name, a := range after {
 		b := before[name]
-		had, have = had+b.memory, have+a.memory
-		more = more || a.processes > b.processes || a.mounts > b.mounts || a.rules > b.rules
+		had, have = had+b.Memory, have+a.Memory
+		more = more || a.Processes > b.Processes || a.Mounts > b.Mounts || a.Rules > b.Rules
 		lines = append(lines, fmt.Sprintf("%s before and after: %d, %d processes; %d, %d mounts; %d, %d rules of nft; %d, %d MiB\n",
-			name, b.processes, a.processes, b.mounts, a.mounts, b.rules, a.rules, b.memory, a.memory))
+			name, b.Processes, a.Processes, b.Mounts, a.Mounts, b.Rules, a.Rules, b.Memory, a.Memory))
 	}
 	more = more || warm && 10*have > 11*had
 	slices.Sort(lines)

@@ -18,6 +18,7 @@ import (
 	"os/exec"
 	"os/signal"
 	"path/filepath"
+	"regexp"
 	"runtime"
 	"strconv"
 	"strings"
@@ -78,17 +79,37 @@ func main() {
 	}
 }
 
+// check refuses what would be ignored, and what ginkgo would refuse when a lab has been made for it.
+func (o options) check() error {
+	_, focus := regexp.Compile(o.focus)
+	_, skip := regexp.Compile(o.skip)
+	switch {
+	case focus != nil || skip != nil:
+		return fmt.Errorf("-focus and -skip take regular expressions: %w", cmp.Or(focus, skip))
+	case o.times < 1:
+		return fmt.Errorf("-times %d runs nothing: say 1 or more", o.times)
+	case o.sctp && o != options{sctp: true, procs: o.procs, times: 1}:
+		return errors.New("-sctp runs its three specs once, on a new machine: say nothing else with it")
+	case o.smoke && o != options{smoke: true, procs: o.procs, times: o.times, inside: o.inside}:
+		return errors.New("-smoke chooses its specs itself, in a new lab: say no more than -procs and -times with it")
+	case o.disruptive && o.network != "":
+		return errors.New("-disruptive and -network need different labs: run one after the other")
+	}
+	return nil
+}
+
 // choose fills in the lab and the specs of the kind of run that o asks for, and names the directory of its results.
 func (o *options) choose() (results string, err error) {
+	if err := o.check(); err != nil {
+		return "", err
+	}
 	o.machines = plain
 	switch {
-	case o.times < 1:
-		return "", fmt.Errorf("-times %d runs nothing: say 1 or more", o.times)
 	case o.smoke:
 		o.focus, o.procs = anyOf(ofEveryArea()...), min(o.procs, 2*runtime.NumCPU()) // more of them start pods than of all specs
 		return "smoke", nil
 	case o.disruptive:
-		o.machines, o.focus, o.procs = tainted, disruptive, 1
+		o.machines, o.focus, o.procs = tainted, cmp.Or(o.focus, disruptive), 1
 		return "disruptive", nil
 	case o.sctp:
 		return "sctp", nil
@@ -118,7 +139,7 @@ func run(ctx context.Context, o options) error {
 	case o.smoke:
 		return runApart(ctx, p, o)
 	case o.sctp:
-		return p.runEmulated(ctx)
+		return p.runEmulated(ctx, o)
 	}
 	if !o.resume {
 		// There may be none. What else is wrong with it "up" finds out.
@@ -139,7 +160,7 @@ func runApart(ctx context.Context, p place, o options) (err error) {
 	if err != nil {
 		return err
 	}
-	err = errors.Join(os.Setenv("KUORUM_STATE", state), os.Setenv("KUBECONFIG", filepath.Join(state, "kubeconfig")), os.RemoveAll(p.results))
+	err = errors.Join(os.Setenv("KUORUM_STATE", state), os.Setenv("KUBECONFIG", filepath.Join(state, "kubeconfig")), p.removeResults())
 	if err != nil {
 		return err
 	}
@@ -208,11 +229,23 @@ func runInside(ctx context.Context, p place, o options) error {
 			return err
 		}
 	}
-	for n := range o.times {
-		err := p.ofRun(n+1).runSuite(ctx, o, n > 0)
+	return p.runAll(ctx, o)
+}
+
+// runAll does the runs that are still to be done. One begins only when the one before has passed.
+func (p place) runAll(ctx context.Context, o options) error {
+	for n := 1; n <= o.times; n++ {
+		if _, err := os.Stat(p.ofRun(n + 1).results); err == nil && o.resume && n < o.times {
+			continue
+		}
+		var previous baseline
+		if n > 1 {
+			previous = p.ofRun(n - 1).savedBaseline()
+		}
+		err := p.ofRun(n).runSuite(ctx, o, previous)
 		if f, ok := errors.AsType[failedSpecs](err); ok && o.smoke && f.left == nil && f.number <= secondTries {
 			fmt.Fprintf(os.Stderr, "%v; they get a second try\n", f)
-			err = p.ofRun(n+1).runSuite(ctx, o, true)
+			err = p.ofRun(n).runSuite(ctx, o, previous)
 		}
 		if err != nil {
 			return err

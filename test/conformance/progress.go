@@ -150,7 +150,9 @@ func stateOf(word string) state {
 
 func (p *progress) end(title string, how state) {
 	name := beside.ReplaceAllString(title, "")
-	p.ended[name] = how
+	if p.ended[name] != failed { // a namesake may have
+		p.ended[name] = how
+	}
 	p.done++
 	if how == failed {
 		fmt.Fprintln(p.to, "failed:", name)

@@ -14,7 +14,7 @@ import (
 
 // runEmulated runs the specs of NetworkPolicies that send SCTP, which few kernels of hosts know, on an emulated
 // machine whose kernel does.
-func (p place) runEmulated(ctx context.Context) error {
+func (p place) runEmulated(ctx context.Context, o options) error {
 	if err := errors.Join(os.RemoveAll(p.results), os.MkdirAll(p.results, 0o755)); err != nil {
 		return err
 	}
@@ -27,20 +27,13 @@ func (p place) runEmulated(ctx context.Context) error {
 		return err
 	}
 	start := time.Now()
-	err = p.watch(ctx, filepath.Join(p.results, "machine.log"), filepath.Join(p.top, "test", "vm", "emulate.sh"), filepath.Join(p.module, "sctp.sh"),
+	ended, err := p.watch(ctx, filepath.Join(p.results, "machine.log"), filepath.Join(p.top, "test", "vm", "emulate.sh"), filepath.Join(p.module, "sctp.sh"),
 		archive, p.suite(), filepath.Join(p.top, "bin", "kuorum"))
 	if err != nil {
 		return err
 	}
-	after, err := readOutcomes(p.results)
-	if err != nil {
-		return err
-	}
-	fmt.Fprintf(os.Stderr, "%s%s by the clock\n", after.summary(), time.Since(start).Round(time.Second))
-	if n := after.count(failed); n > 0 {
-		return fmt.Errorf("%d specs failed: what they said is in %s", n, p.results)
-	}
-	return nil
+	fmt.Fprintf(os.Stderr, "%s%s by the clock\n", ended.summary(), time.Since(start).Round(time.Second))
+	return p.verdict(o, ended, nil)
 }
 
 // save writes the image of r to a file that containerd can import.

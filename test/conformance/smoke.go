@@ -26,7 +26,7 @@ func ofEveryArea() []string {
 		"should create a pod from an image when restart is Never",
 		"should be able to retrieve and filter logs",
 		"Events API should ensure that an event can be fetched, patched, deleted, and listed",
-		"should provide DNS for the cluster",
+		"should provide DNS for the cluster [Conformance]",
 		"should provide DNS for services",
 		"should provide DNS for pods for Subdomain",
 		"should function for intra-pod communication: http",

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -24,69 +25,98 @@ const floods = "e2e/apimachinery/mutatingadmissionpolicy.go"
 // to three minutes more, and nobody can tell whether a lab gets slower.
 const seed = "1798072674"
 
-// runSuite runs the specs that may run beside others, then those that may not. Specs that have
-// passed in these results already are left out. The lab is warm if it has run them before.
-func (p place) runSuite(ctx context.Context, o options, warm bool) error {
+// runSuite runs the specs that have not passed in these results yet, and judges them and what they leave behind. previous is
+// the baseline of the run before, if any.
+func (p place) runSuite(ctx context.Context, o options, previous baseline) error {
+	if err := os.MkdirAll(p.results, 0o755); err != nil {
+		return err
+	}
+	before, err := p.baseline(ctx, previous)
+	if err != nil {
+		return err
+	}
+	start := time.Now()
+	chosen, err := p.runSpecs(ctx, o, len(before.Machines))
+	if err != nil {
+		return err
+	}
+	all, err := readOutcomes(p.results)
+	if err != nil {
+		return err
+	}
+	summary := all.summary() + fmt.Sprintf("\n%s by the clock, %d at a time\n", time.Since(start).Round(time.Second), o.procs)
+	left, leftErr := p.settle(ctx, before)
+	fmt.Fprint(os.Stderr, summary, left)
+	if err := os.WriteFile(filepath.Join(p.results, "summary.txt"), []byte(summary+left), 0o644); err != nil {
+		return err
+	}
+	return p.verdict(o, chosen, leftErr)
+}
+
+// runSpecs runs those that may run beside others, then those that may not. It returns how all that o chooses have
+// ended: now, or earlier if they have passed then.
+func (p place) runSpecs(ctx context.Context, o options, nodes int) (outcomes, error) {
 	config := filepath.Join(p.dir, "kubeconfig")
-	if err := errors.Join(os.MkdirAll(p.results, 0o755), p.writeKubeconfig(ctx, config)); err != nil {
-		return err
+	chosen, err := readOutcomes(p.results)
+	if err := errors.Join(err, p.writeKubeconfig(ctx, config)); err != nil {
+		return nil, err
 	}
-	before, err := readOutcomes(p.results)
-	if err != nil {
-		return err
-	}
-	fresh, err := p.steady(ctx)
-	if err != nil {
-		return err
-	}
+	maps.DeleteFunc(chosen, func(name string, how state) bool { return how != passed || !o.chooses(name) })
 	args := []string{"run", "--no-color", "-v", "--timeout=" + o.limit(), "--seed=" + seed, "--focus=" + o.focus}
 	if o.skip != "" {
 		args = append(args, "--skip="+o.skip)
 	}
-	for name, state := range before {
-		if state == passed {
-			args = append(args, "--skip="+regexp.QuoteMeta(name)+"$")
-		}
+	for name := range chosen {
+		args = append(args, "--skip="+regexp.QuoteMeta(name)+"$")
+	}
+	suite := []string{p.suite(), "--", "--provider=" + o.provider(), "--kubeconfig=" + config, "--kubectl-path=" + filepath.Join(p.top, "build", "bundle", "bin", "kubectl")}
+	if !o.disruptive { // only the first process counts them, and in the others specs that need two would skip themselves
+		suite = append(suite, "--num-nodes="+strconv.Itoa(nodes))
+	}
+	if o.resume { // a spec that has crashed has left its namespace
+		suite = append(suite, "--clean-start")
 	}
 	start := time.Now()
 	for part, side := range []struct {
 		file, labels string
 		procs        int
 	}{{"--skip-file=", "!Serial", o.procs}, {"--skip-file=", "Serial", 1}, {"--focus-file=", "", 1}} {
-		report := filepath.Join(p.results, fmt.Sprintf("%s-%d", start.UTC().Format("20060102T150405"), part+1))
-		these := append(slices.Clip(args), side.file+floods, "--label-filter="+side.labels, "--procs="+strconv.Itoa(side.procs),
-			"--output-dir="+p.results, "--junit-report="+filepath.Base(report)+".xml", p.suite(),
-			"--", "--provider="+o.provider(), "--kubeconfig="+config, "--kubectl-path="+filepath.Join(p.top, "build", "bundle", "bin", "kubectl"))
-		if o.network != "" { // only the first process counts them, and in the others specs that need two would skip themselves
-			these = append(these, "--num-nodes="+strconv.Itoa(len(fresh)))
+		report := fmt.Sprintf("%s-%d", start.UTC().Format("20060102T150405"), part+1)
+		these := []string{side.file + floods, "--label-filter=" + side.labels, "--procs=" + strconv.Itoa(side.procs), "--output-dir=" + p.results, "--junit-report=" + report + ".xml"}
+		ended, err := p.watch(ctx, filepath.Join(p.results, report+".log"), filepath.Join(p.bin, "ginkgo"), slices.Concat(args, these, suite)...)
+		if err != nil {
+			return nil, err
 		}
-		if err := p.watch(ctx, report+".log", filepath.Join(p.bin, "ginkgo"), these...); err != nil {
-			return err
+		maps.Copy(chosen, ended)
+	}
+	return chosen, nil
+}
+
+// chooses tells whether ginkgo would run the spec of that name. choose has checked the expressions.
+func (o options) chooses(name string) bool {
+	name = "Kubernetes e2e suite " + name
+	return regexp.MustCompile(o.focus).MatchString(name) && (o.skip == "" || !regexp.MustCompile(o.skip).MatchString(name))
+}
+
+// verdict is nil for a run that has shown what it was to show. left is what it has left behind, if anything.
+func (p place) verdict(o options, chosen outcomes, left error) error {
+	if n := chosen.count(failed); n > 0 {
+		return failedSpecs{n, p.results, left}
+	}
+	for _, name := range slices.Sorted(maps.Keys(chosen)) {
+		if chosen[name] == skipped && (o.smoke || o.disruptive || o.sctp || strings.Contains(name, "[Conformance]")) {
+			return fmt.Errorf("%q must pass, and has skipped itself: its reason is in %s", name, p.results)
 		}
 	}
-	after, err := readOutcomes(p.results)
-	if err != nil {
-		return err
+	switch {
+	case len(chosen) == 0:
+		return errors.New("no spec was run: none has such a name")
+	case chosen.count(passed) == 0:
+		return fmt.Errorf("all specs have skipped themselves: their reasons are in %s", p.results)
+	case o.smoke:
+		return errors.Join(left, touchesAll(chosen))
 	}
-	if len(after) == 0 {
-		return fmt.Errorf("no spec was run: which names match %q?", o.focus)
-	}
-	summary := after.summary() + fmt.Sprintf("\n%s by the clock, %d at a time\n", time.Since(start).Round(time.Second), o.procs)
-	left, leftErr := p.settle(ctx, fresh, warm)
-	fmt.Fprint(os.Stderr, summary, left)
-	if err := os.WriteFile(filepath.Join(p.results, "summary.txt"), []byte(summary+left), 0o644); err != nil {
-		return err
-	}
-	if n := after.count(failed); n > 0 {
-		return failedSpecs{n, p.results, leftErr}
-	}
-	if leftErr != nil {
-		return leftErr
-	}
-	if o.smoke {
-		return touchesAll(after)
-	}
-	return nil
+	return left
 }
 
 // anyOf is a regular expression for names that have one of those parts.
@@ -150,16 +180,16 @@ func (p place) writeKubeconfig(ctx context.Context, file string) error {
 }
 
 // watch runs a program that runs specs, keeps all that they say in a log, and tells how far it is. That specs
-// fail is no error of it: the log has them.
-func (p place) watch(ctx context.Context, log, program string, args ...string) error {
+// fail is no error of it: it returns how each has ended.
+func (p place) watch(ctx context.Context, log, program string, args ...string) (outcomes, error) {
 	f, err := os.Create(log)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	defer f.Close()
 	scratch, err := os.MkdirTemp("", "conformance-") // specs leave things there
 	if err != nil {
-		return err
+		return nil, err
 	}
 	defer func() { _ = os.RemoveAll(scratch) }()
 	progress := newProgress(os.Stderr)
@@ -180,13 +210,16 @@ func (p place) watch(ctx context.Context, log, program string, args ...string) e
 		_ = syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) // mostly there is nobody left
 	}
 	if ctx.Err() != nil {
-		return errors.New("interrupted")
+		return nil, errors.New("interrupted")
 	}
 	if _, ended := errors.AsType[*exec.ExitError](err); err != nil && !ended {
-		return err
+		return nil, err
 	}
 	if err := progress.whole(); err != nil {
-		return fmt.Errorf("%w: %s has the reason", err, log)
+		return nil, fmt.Errorf("%w: %s has the reason", err, log)
 	}
-	return nil
+	if err != nil && progress.ended.count(failed) == 0 {
+		return nil, fmt.Errorf("the suite has failed though no spec has (%w): %s has the reason", err, log)
+	}
+	return progress.ended, nil
 }
