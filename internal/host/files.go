@@ -13,6 +13,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -34,15 +35,23 @@ func WriteFileOf(uid, gid int, path string, data []byte, mode fs.FileMode) error
 	}
 	tmp, err := os.CreateTemp(dir, ".tmp-"+filepath.Base(path)+"-*")
 	if err != nil {
-		return fmt.Errorf("cannot write %s: %w", path, err)
+		return notWritten(path, err)
 	}
 	if err := errors.Join(give(tmp, uid, gid), fill(tmp, data, mode), tmp.Close()); err != nil {
-		return errors.Join(fmt.Errorf("cannot write %s: %w", path, err), os.Remove(tmp.Name()))
+		return errors.Join(notWritten(path, err), os.Remove(tmp.Name()))
 	}
 	if err := os.Rename(tmp.Name(), path); err != nil {
-		return errors.Join(fmt.Errorf("cannot write %s: %w", path, err), os.Remove(tmp.Name()))
+		return errors.Join(notWritten(path, err), os.Remove(tmp.Name()))
 	}
 	return syncDir(dir)
+}
+
+// notWritten leaves the temporary file's name out: it is another at each try, and callers log a reason when it changes.
+func notWritten(path string, err error) error {
+	if errno, ok := errors.AsType[syscall.Errno](err); ok {
+		err = errno
+	}
+	return fmt.Errorf("cannot write %s: %w", path, err)
 }
 
 // EnsureFile is WriteFile unless the file is as it should be: that takes no room on a full disk.

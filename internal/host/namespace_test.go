@@ -83,7 +83,7 @@ func checkBadDisk() error {
 	if err := WriteFile(path, []byte("old"), 0o600); err != nil {
 		return err
 	}
-	if err := WriteFile(path, make([]byte, 1<<20), 0o600); !errors.Is(err, syscall.ENOSPC) {
+	if err := WriteFile(path, make([]byte, 1<<20), 0o600); !errors.Is(err, syscall.ENOSPC) || strings.Contains(err.Error(), ".tmp-") {
 		return fmt.Errorf("on a full disk: %w", err)
 	}
 	if err := stillOld(dir); err != nil {

@@ -60,6 +60,9 @@ func (r Root) overlay(root string) error {
 	if err := mount("overlay", root, "overlay", 0, "lowerdir=/,upperdir="+upper+",workdir="+work); err != nil {
 		return err
 	}
+	if errors.Is(unix.Access(root, unix.W_OK), unix.EROFS) { // all that the kernel shows of a work directory that it could not make
+		return fmt.Errorf("its root is read-only, since nothing can be written to %s: if that disk is full, make room there", work)
+	}
 	return r.overlaySeparate(root)
 }
 
