@@ -59,6 +59,9 @@ type Process struct {
 	exitText string // set before exited is closed
 }
 
+// ErrLog is wrapped by the error of a StartProcess that could not open the log, and has started nothing.
+var ErrLog = errors.New("cannot open its log")
+
 // StartProcess starts a program that outlives its parent: in a session of its
 // own, with stdin from /dev/null, and with the log file itself as stdout and
 // stderr, never a pipe that would break with the parent. The log and its
@@ -71,7 +74,7 @@ func StartProcess(c Command) (*Process, error) {
 	defer stdin.Close()
 	out, err := openLog(c.Log)
 	if err != nil {
-		return nil, fmt.Errorf("cannot start %s: its log: %w", c.Path, err)
+		return nil, fmt.Errorf("cannot start %s: %w: %w", c.Path, ErrLog, err)
 	}
 	defer out.Close()
 

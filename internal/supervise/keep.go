@@ -2,9 +2,11 @@ package supervise
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
+	"syscall"
 	"time"
 
 	"kuorum/internal/host"
@@ -246,13 +248,23 @@ func (s *Supervisor) start(u *unit) {
 }
 
 func (s *Supervisor) launch(u *unit, r record) (*child, error) {
-	if err := s.writeRecord(r); err != nil {
+	err := s.writeRecord(r)
+	if errors.Is(err, syscall.ENOSPC) && s.removeRecord(u.Name) == nil { // that of the dead process makes room
+		err = s.writeRecord(r)
+	}
+	if err != nil {
 		return nil, err
 	}
-	c, err := s.system.start(host.Command{
+	command := host.Command{
 		Path: u.Path, Args: u.Args, Env: append(slices.Clone(u.Env), r.variable()), Dir: u.Dir, Log: u.Log,
 		TimerSlack: u.TimerSlack, Nice: u.Nice, Hostname: u.Hostname, Group: u.Group,
-	})
+	}
+	c, err := s.system.start(command)
+	if errors.Is(err, host.ErrLog) {
+		s.log.Warn("component is started without a log", "component", u.Name, "error", err)
+		command.Log = ""
+		c, err = s.system.start(command)
+	}
 	if err != nil {
 		if removeErr := s.removeRecord(u.Name); removeErr != nil {
 			s.log.Warn("component record cannot be removed", "component", u.Name, "error", removeErr)

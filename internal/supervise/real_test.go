@@ -328,3 +328,40 @@ func children(t *testing.T) []string {
 	}
 	return all
 }
+
+func TestStartsWithoutItsLog(t *testing.T) {
+	st := newSite(t)
+	p := component(st.journal, "a")
+	p.Log = filepath.Join(os.DevNull, "log")
+	s, _ := running(t, st.dir, []Process{p})
+	waitReady(t, s)
+}
+
+// TestRestartNeedsNoRoom: /run is small, and shared with pods. The next supervisor finds what was started so.
+func TestRestartNeedsNoRoom(t *testing.T) {
+	st := newSite(t)
+	if err := errors.Join(os.Mkdir(st.dir, 0o700), syscall.Mount("tiny", st.dir, "tmpfs", 0, "size=256k")); err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = syscall.Unmount(st.dir, syscall.MNT_DETACH) }()
+	processes := []Process{component(st.journal, "a")}
+	s, leave := running(t, st.dir, processes)
+	defer func() {
+		leave()
+		mustStop(t, s)
+	}()
+	waitReady(t, s)
+	if err := os.WriteFile(filepath.Join(st.dir, "ballast"), make([]byte, 1<<20), 0o600); !errors.Is(err, syscall.ENOSPC) {
+		t.Fatalf("it is not full: %v", err)
+	}
+	first := pids(s)["a"]
+	s.Signal("a", first, syscall.SIGKILL)
+	eventually(t, "a restart", func() bool { return !slices.Contains([]int{0, first}, pids(s)["a"]) })
+	second := pids(s)["a"]
+	leave()
+	s, leave = running(t, st.dir, processes)
+	waitReady(t, s)
+	if pid := pids(s)["a"]; pid != second {
+		t.Errorf("the next supervisor has process %d, want %d", pid, second)
+	}
+}
