@@ -63,14 +63,18 @@ type checkups struct{ healthy, current, behind, needed time.Time }
 
 // judge notes s. A holder is the last to be outdated and the first to be fit again, so an API that fails for all
 // moves nothing, although nodes learn of it some moments apart. Of several that were needed, too, it is the last.
+// One that was outdated when it took them stays so.
 func (c *checkups) judge(now time.Time, s sight) fitness {
 	if s.healthy {
 		c.healthy = now
 	}
-	if s.hasAPI && !s.refused {
+	switch {
+	case s.hasAPI && !s.refused:
 		c.current = now
-	} else {
+	case s.holds:
 		c.behind = now
+	default: // if it takes them next, it may only be cut off from their holder
+		c.current, c.behind = time.Time{}, now
 	}
 	if s.needed && !s.holds {
 		c.needed = now

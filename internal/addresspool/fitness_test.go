@@ -90,3 +90,14 @@ func TestWhoWasNeededKeepsThem(t *testing.T) {
 		t.Errorf("at first: %s; later: %s", soon, later)
 	}
 }
+
+// TestWhoWasCutOffStaysOutdated: it hears no holder, and takes the addresses. When it is back it must yield to the one that has the clients.
+func TestWhoWasCutOffStaysOutdated(t *testing.T) {
+	var c checkups
+	start := time.Unix(0, 0)
+	c.judge(start, sight{healthy: true, hasAPI: true})
+	c.judge(start.Add(look), sight{healthy: true})
+	if is := c.judge(start.Add(3*look), sight{healthy: true, holds: true}); is != outdated {
+		t.Errorf("it says: %s", is)
+	}
+}
