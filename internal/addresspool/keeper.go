@@ -137,11 +137,11 @@ func (k Keeper) turn(ctx context.Context, said map[string]string, called func() 
 	return errors.Join(errs...)
 }
 
-// news are the addresses that the status of s shall tell: those of the ledger, but none that another's
+// news are the addresses that the status of s shall tell: those of the ledger, but no new one that another's
 // still tells. The change of that one wakes the Keeper again.
 func news(s Service, ledger Ledger, all []Service) []netip.Addr {
 	return slices.DeleteFunc(ledger.of(s.owner()), func(a netip.Addr) bool {
-		return slices.ContainsFunc(all, func(other Service) bool { return other.owner() != s.owner() && slices.Contains(other.Has, a) })
+		return !slices.Contains(s.Has, a) && slices.ContainsFunc(all, func(other Service) bool { return other.owner() != s.owner() && slices.Contains(other.Has, a) })
 	})
 }
 

@@ -394,3 +394,12 @@ func TestServiceThatWantsAnAddressAgain(t *testing.T) {
 		t.Errorf("(-want +got):\n%s", diff)
 	}
 }
+
+// TestOwnerKeepsWhatAnotherClaims, as one does that was restored with its status.
+func TestOwnerKeepsWhatAnotherClaims(t *testing.T) {
+	has := []netip.Addr{netip.MustParseAddr("192.0.2.1")}
+	owner, other := Service{Name: "owner", Has: has}, Service{Name: "other", Has: has}
+	if got := news(owner, Ledger{has[0]: owner.owner()}, []Service{owner, other}); !slices.Equal(got, has) {
+		t.Errorf("its status is to tell %v", got)
+	}
+}
