@@ -41,11 +41,13 @@ type Watch struct {
 	tasks chan func(context.Context)
 	once  sync.Once // makes tasks
 
+	yielding sync.Mutex // not mu, which is held while the disk hangs
+	leaving  int        // orders to leave it to others that have not ended
+
 	mu      sync.Mutex
 	status  cluster.VIPStatus
 	changes []cluster.VIPChange // nil until the book was read
 	written int                 // how many of them the book has
-	leaving int                 // orders to leave it to others that have not ended
 	last    Handover            // the last one that concerned this machine
 	lastAt  time.Time           // when it was heard of
 	wanted  chan struct{}       // closed when this machine is to take it; nil: nobody waits for that
@@ -241,16 +243,19 @@ func (w *Watch) Leave(ctx context.Context, h Handover, until func(context.Contex
 		case <-ctx.Done():
 		}
 	}(w.wanted)
-	w.leaving++
-	err := setYield(w.Router.Yield, w.leaving)
 	w.mu.Unlock()
+	err := w.yield(+1)
 	if err == nil {
 		err = until(ctx)
 	}
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.leaving--
-	return errors.Join(err, setYield(w.Router.Yield, w.leaving))
+	return errors.Join(err, w.yield(-1))
+}
+
+func (w *Watch) yield(orders int) error {
+	w.yielding.Lock()
+	defer w.yielding.Unlock()
+	w.leaving += orders
+	return setYield(w.Router.Yield, w.leaving)
 }
 
 // Settle ends what a Watch before this one was doing.

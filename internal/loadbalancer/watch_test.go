@@ -206,3 +206,36 @@ func TestOldOrderIsNoReason(t *testing.T) {
 		t.Errorf("written down is %q", got)
 	}
 }
+
+// hanging is a Book on a disk that hangs.
+type hanging struct {
+	Book
+	begun, over chan struct{}
+}
+
+func (h hanging) Add(cluster.VIPChange) error {
+	close(h.begun)
+	<-h.over
+	return nil
+}
+
+// TestOrderEndsWhileTheDiskHangs, or keepalived would not take the address when its heir fails.
+func TestOrderEndsWhileTheDiskHangs(t *testing.T) {
+	t.Parallel()
+	m := newMachine(t)
+	disk := hanging{m.book, make(chan struct{}), make(chan struct{})}
+	m.Book = disk
+	recovers := time.AfterFunc(10*time.Second, func() { close(disk.over) })
+	err := m.Leave(t.Context(), Handover{lb1, lb2}, func(ctx context.Context) error {
+		go m.Status(ctx)
+		<-disk.begun
+		return nil
+	})
+	if !recovers.Stop() {
+		t.Fatal("it has waited for the disk")
+	}
+	close(disk.over)
+	if err != nil || m.yields(t) != "0" {
+		t.Errorf("keepalived is told %s: %v", m.yields(t), err)
+	}
+}
