@@ -149,7 +149,9 @@ func (k *Keeper) align(ctx context.Context) time.Duration {
 	if err != nil && (k.refused == nil || k.refused.Error() != err.Error()) {
 		k.Log.Warn("the DNS zones here are not as the cluster has them", "name", object, "reason", err)
 	}
-	k.refused = err
+	if known || err != nil { // without the API nobody brings back what relieve has removed
+		k.refused = err
+	}
 	if errors.Is(err, errNoAPI) {
 		return awhile
 	}

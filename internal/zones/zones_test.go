@@ -343,6 +343,7 @@ func TestZonesThatKeepDNSDown(t *testing.T) {
 	k.Ready = func(context.Context) error { return errors.New("nobody listens") }
 	k.Corefile = corefile(t, component.TrialAddress, "") // that takes no API
 	expect("when CoreDNS is down because of them", 0)
+	expect("at the next look", 0)
 	if k.Err() == nil {
 		t.Error("nobody is told")
 	}
