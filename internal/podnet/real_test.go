@@ -160,3 +160,24 @@ func TestRealKernelWithoutTimeouts(t *testing.T) {
 		t.Errorf("the rules are\n%s", rules)
 	}
 }
+
+// TestRealResolverOutlivesAFlush: one that keeps its socket has asked while the rules were away, and the kernel remembers where that went.
+func TestRealResolverOutlivesAFlush(t *testing.T) {
+	t.Parallel()
+	node := nodeOfServices(t)
+	conn, err := host.DialIn(t.Context(), node.File(), "udp", "10.96.0.10:53")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = conn.Close() }()
+	ask := func(want string) {
+		t.Helper()
+		_, err := conn.Write([]byte("?"))
+		if known := node.Run("cat", "/proc/net/nf_conntrack"); err != nil || !strings.Contains(known, "src="+want+" ") {
+			t.Errorf("the question has not gone to %s (%v):\n%s", want, err, known)
+		}
+	}
+	ask("10.96.0.10")
+	hear(t, testnet.Talk(t, node.Role("tables", "1s")), "looked")
+	ask("169.254.20.10")
+}

@@ -108,7 +108,9 @@ func (t Tables) Run(ctx context.Context) {
 	connect := ruleSet{what: "spec.network.connectTimeout, which takes a kernel with CONFIG_NF_CONNTRACK_TIMEOUT", chains: connectChains(t.Network)}
 	for {
 		t.look(ctx, chain.rules, missed)
-		own.keep(ctx, t.Log)
+		if own.keep(ctx, t.Log) {
+			t.forgetQuestions()
+		}
 		connect.keep(ctx, t.Log)
 		if err := t.Restore(); err != nil {
 			t.Log.Warn("pods may have no DNS or no way out, will try again", "reason", err)
@@ -118,6 +120,18 @@ func (t Tables) Run(ctx context.Context) {
 			return
 		case <-tick.C:
 		}
+	}
+}
+
+// forgetQuestions is for resolvers that keep their socket, and have asked the Service kube-dns while no rule led to the DNS: conntrack would send
+// their questions nowhere for as long as they ask. kube-proxy sees to that only for Services with endpoints.
+func (t Tables) forgetQuestions() {
+	service, err := netip.ParseAddr(t.DNSService)
+	if err == nil {
+		err = host.ForgetConnections(service)
+	}
+	if err != nil {
+		t.Log.Warn("pods that have asked for names just now may need a new socket", "reason", err)
 	}
 }
 
@@ -176,20 +190,21 @@ type ruleSet struct {
 	failed string // why they were not, as it was logged
 }
 
-// keep loads them, unless it has done so and they are there still.
-func (s *ruleSet) keep(ctx context.Context, log *slog.Logger) {
+// keep loads them, unless it has done so and they are there still. It tells whether it has now.
+func (s *ruleSet) keep(ctx context.Context, log *slog.Logger) bool {
 	if s.loaded && !slices.ContainsFunc(s.chains, baseChain.lacks) {
-		return
+		return false
 	}
 	err := nft(ctx, script(s.chains))
 	if s.loaded = err == nil; s.loaded {
 		s.failed = ""
-		return
+		return true
 	}
 	if err.Error() != s.failed && !errors.Is(ctx.Err(), context.Canceled) {
 		s.failed = err.Error()
 		log.Warn("cannot load rules of nftables", "for", s.what, "reason", err)
 	}
+	return false
 }
 
 // bypassPatience is short: a node that stops needs its time for etcd.
