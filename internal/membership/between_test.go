@@ -243,7 +243,25 @@ func TestLastBalancerStaysWhileAnotherJoins(t *testing.T) {
 	_, err := w.service.Join(within(t), r)
 	must(t, err)
 	wants(t, remove("lb1"), cluster.ExitRefused, "the last balancer")
+	_, err = w.service.strike(within(t), cluster.Node{Name: "lb1", Role: cluster.RoleBalancer}) // an order that was checked while lb2 was there
+	wants(t, err, cluster.ExitRefused, "the last balancer")
 	_, err = w.service.Progress(within(t), Report{Name: r.Name, Ready: true})
 	must(t, err)
 	must(t, remove("lb1"))
+}
+
+// TestVoterWithoutANodeIsInTheWay: a restore has brought back a cluster.yaml from before its join. The only voter plays it.
+func TestVoterWithoutANodeIsInTheWay(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, 1)
+	w.livesAsLeader(t)
+	r := request(w.token(t, cluster.RoleServer), "cp2", cluster.RoleServer, "198.18.0.12")
+	id := w.service.Etcd.Status(within(t)).ID
+	must(t, w.service.Etcd.UpdatePeer(within(t), id, peerURL(r.node())))
+	_, err := w.service.Join(within(t), r)
+	if _, listed := w.now(t).Node(r.Name); listed {
+		t.Error("it is in cluster.yaml")
+	}
+	must(t, w.service.Register.Invited(within(t), r))
+	wants(t, err, cluster.ExitRefused, "voter "+id)
 }

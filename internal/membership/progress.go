@@ -70,19 +70,21 @@ func (s *Service) noOtherJoin(ctx context.Context, name string) error {
 	return nil
 }
 
-// dispensable fails for a node without which cluster.yaml would be wrong. New balancers that still join do not count: they may never come.
-func (s *Service) dispensable(ctx context.Context, spec *cluster.Spec, name string) error {
+// without is spec.Without, which fails for a node that cluster.yaml needs. New balancers that still join do not count: they may never come.
+func (s *Service) without(ctx context.Context, spec *cluster.Spec, name string) (*cluster.Spec, error) {
 	joins, _, err := s.Register.joins(ctx)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	joined := *spec
 	joined.Spec.Nodes = slices.DeleteFunc(slices.Clone(spec.Spec.Nodes), func(n cluster.Node) bool {
 		j := joins[n.Name]
 		return j.Role == cluster.RoleBalancer && j.Replaces == nil
 	})
-	_, err = joined.Without(name)
-	return err
+	if _, err := joined.Without(name); err != nil {
+		return nil, err
+	}
+	return spec.Without(name)
 }
 
 // settled is the progress of a node that has no join under way: it is in

@@ -332,3 +332,25 @@ func (s *Service) checkVoters(ctx context.Context, spec *cluster.Spec, node clus
 	}
 	return judge(voters, node)
 }
+
+// noStrayVoter refuses a node that is new to spec while etcd has a voter of its name or address, as after a restore from before its
+// join. Whether that one lives no agent tells, so a token is not enough to remove it. One whose removal has begun goes with the join.
+func (s *Service) noStrayVoter(ctx context.Context, spec *cluster.Spec, node cluster.Node) error {
+	if _, listed := spec.Node(node.Name); listed {
+		return nil
+	}
+	l, err := s.leave(ctx, node.Name)
+	if err != nil {
+		return err
+	}
+	members, err := s.Etcd.Members(ctx)
+	for _, m := range members {
+		if belongs(m, node) && !m.Learner && !slices.Contains(l.Members, m.ID) {
+			return &cluster.Problem{
+				What: node.Name + " cannot join yet", Why: "etcd's voter " + m.ID + " has its name or address, and is of no node of cluster.yaml",
+				Do: "make sure that it runs nowhere, then: kuorum etcd remove " + m.ID + ", and join again", Exit: cluster.ExitRefused,
+			}
+		}
+	}
+	return err
+}

@@ -43,7 +43,7 @@ func (s *Service) Remove(ctx context.Context, r Removal) (Removed, error) {
 			What: r.Name + " cannot remove itself", Do: "ask another server", Exit: cluster.ExitRefused,
 		}
 	}
-	if err := s.dispensable(ctx, spec, r.Name); err != nil {
+	if _, err := s.without(ctx, spec, r.Name); err != nil {
 		return Removed{}, err
 	}
 	sums, err := s.guard(ctx, spec, node, r.Force)
@@ -158,7 +158,7 @@ func (s *Service) strike(ctx context.Context, node cluster.Node) (leave, error) 
 			return nil, nil, err
 		}
 		changes = append(changes, gone(spec, node.Name), etcd.Change{Key: leavePrefix + node.Name, Value: note, Always: true})
-		next, err := spec.Without(node.Name)
+		next, err := s.without(ctx, spec, node.Name)
 		return next, append(changes, forget(node.Name)...), err
 	})
 	return l, err

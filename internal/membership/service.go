@@ -115,10 +115,13 @@ func (s *Service) check(ctx context.Context, r Request) (spec *cluster.Spec, rep
 	if err := notTheAPI(spec, r); err != nil {
 		return nil, false, err
 	}
-	if spec.HasMember(r.node()) {
-		return spec, replaces, s.checkVoters(ctx, spec, r.node(), allTakePart)
+	if !spec.HasMember(r.node()) {
+		return spec, replaces, nil
 	}
-	return spec, replaces, nil
+	if err := s.noStrayVoter(ctx, spec, r.node()); err != nil {
+		return nil, false, err
+	}
+	return spec, replaces, s.checkVoters(ctx, spec, r.node(), allTakePart)
 }
 
 // notTheAPI refuses a machine that is no server, and by its name or address would be taken for the API: its certificate
