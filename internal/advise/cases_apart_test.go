@@ -46,8 +46,25 @@ func apartScenes() []scene {
 		{name: "a DNS zone with a mistake", change: func(w *world) {
 			w.node("cp1").Zones, w.node("cp2").Zones = "a.server:1 - Unknown directive", "a.server:1 - Unknown directive"
 		}, state: cluster.StateDegraded, want: []string{"warning dns-zones-refused"}},
+		{name: "a server that does not reach an etcd node", etcd: 3, servers: 2, change: func(w *world) {
+			w.eject("e2")
+		}, state: cluster.StateDegraded, want: []string{"warning etcd-ejected cp1"}},
+		{name: "an ejected member whose node is lost", etcd: 3, servers: 2, change: func(w *world) {
+			w.eject("e2")
+			w.lose("e2")
+		}, state: cluster.StateDegraded, want: []string{"warning node-unreachable e2"}},
+		{name: "an ejected member that has just started", etcd: 3, servers: 2, change: func(w *world) {
+			w.eject("e2")
+			w.node("e2").Components[0].Since = noon()
+		}, state: cluster.StateHealthy},
 		{name: "API servers with an old list", etcd: 3, servers: 2, change: func(w *world) {
 			w.node("cp1").Stale, w.node("cp2").Stale = []string{"kube-apiserver"}, []string{"kube-apiserver"}
 		}, state: cluster.StateHealthy, want: []string{"info restart-due"}},
 	}
+}
+
+// eject has cp1 do without the member of a node.
+func (w *world) eject(node string) {
+	n, _ := w.spec.Node(node)
+	w.node("cp1").Ejected = memberOn(n).ClientURLs
 }

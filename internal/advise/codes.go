@@ -26,6 +26,7 @@ const (
 	codeEtcdFragmented      = "etcd-fragmented"
 	codeEtcdForeign         = "etcd-foreign"
 	codeEtcdEndpoint        = "etcd-endpoint"
+	codeEtcdEjected         = "etcd-ejected"
 	codeEtcdUnnamed         = "etcd-unnamed"
 	codeDiskFull            = "disk-full"
 	codeDiskLow             = "disk-low"

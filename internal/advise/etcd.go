@@ -2,7 +2,9 @@ package advise
 
 import (
 	"fmt"
+	"slices"
 	"strings"
+	"time"
 
 	"kuorum/internal/cluster"
 )
@@ -295,4 +297,34 @@ func etcdError(r cluster.NodeReport) string {
 		parts = append(parts, exits(c)...)
 	}
 	return strings.Join(parts, "; ")
+}
+
+// foundWithin is how long servers may take to notice that a member serves again.
+const foundWithin = 5 * time.Second
+
+// ejected are the members that take part, and yet do not serve a server. Others have findings of their own.
+func (v *view) ejected() []cluster.Finding {
+	var all []cluster.Finding
+	for _, r := range v.answering() {
+		for _, url := range r.Status.Ejected {
+			i := slices.IndexFunc(v.members, func(m member) bool { return slices.Contains(m.ClientURLs, url) })
+			unreached := func(e reach) bool { return e.url == url && slices.Contains(e.failed, r.Name) }
+			if i < 0 || !v.takesPart(v.members[i]) || v.justBack(v.members[i]) || slices.ContainsFunc(v.reaches(), unreached) {
+				continue
+			}
+			all = append(all, cluster.Finding{
+				Code: codeEtcdEjected, Severity: cluster.SeverityWarning, Node: r.Name,
+				What: fmt.Sprintf("%s does without etcd's member %s", r.Name, v.members[i].name),
+				Why:  "it takes part in the quorum, but that server's reads fail there, and not at other members",
+				Do:   fmt.Sprintf("Open the way from %s to %s (firewall, routes), or see why that member is slow.", r.Name, strings.TrimPrefix(url, "https://")),
+			})
+		}
+	}
+	return all
+}
+
+// justBack tells whether a member on one of the nodes has started a moment ago.
+func (v *view) justBack(m member) bool {
+	r := v.report(m.node)
+	return answered(r) && r.Status.Time.Sub(componentOf(*r.Status, "etcd").Since) < foundWithin
 }

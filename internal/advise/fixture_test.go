@@ -86,7 +86,7 @@ func wellMember(spec *cluster.Spec, n cluster.Node) *cluster.EtcdStatus {
 }
 
 func memberOn(n cluster.Node) cluster.EtcdMember {
-	return cluster.EtcdMember{ID: idOf(n.Name), Name: n.Name, PeerURLs: []string{"https://" + n.Address + ":2380"}}
+	return cluster.EtcdMember{ID: idOf(n.Name), Name: n.Name, PeerURLs: []string{"https://" + n.Address + ":2380"}, ClientURLs: []string{"https://" + n.Address + ":2379"}}
 }
 
 // idOf is the ID of the member on a node.

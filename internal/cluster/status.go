@@ -37,6 +37,8 @@ type NodeStatus struct {
 	// Stale names components that run as an earlier cluster.yaml had them: they
 	// are restarted in the node's turn.
 	Stale []string `json:"stale,omitempty"`
+	// Ejected are the client URLs of members of etcd that do not serve this server, while others do (ADR 0066).
+	Ejected []string `json:"ejected,omitempty"`
 	// Rebuilding tells that the node has the order to replace its member of etcd, and has not started the new one yet.
 	Rebuilding bool `json:"rebuilding,omitempty"`
 	// Rotating tells that Certificates may be in a phase of a rotation for which the node's programs have yet to start anew.

@@ -61,7 +61,8 @@ func client(args []string) error {
 // agent refuses a process some endpoints, and ends.
 func agent(args []string) error {
 	pid, _ := strconv.Atoi(args[0])
-	return Firewall{group, func() int { return pid }}.Refuse(context.Background(), args[1:])
+	f := Firewall{Group: group, Process: func() int { return pid }, Lookup: net.DefaultResolver.LookupNetIP}
+	return f.Refuse(context.Background(), args[1:])
 }
 
 func dials(t *testing.T, who *testnet.Child, address, want string) {

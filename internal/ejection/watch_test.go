@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"log/slog"
 	"math/rand/v2"
+	"net"
+	"net/netip"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -85,11 +87,32 @@ func TestOneIsAlwaysLeft(t *testing.T) {
 }
 
 func TestResolve(t *testing.T) {
+	f := Firewall{Lookup: net.DefaultResolver.LookupNetIP}
 	for endpoint, want := range map[string]string{
 		"https://10.0.0.1:2379": "10.0.0.1:2379", "https://localhost:12379": "127.0.0.1:12379", "https://[fd00::1]:2379": "", "https://10.0.0.2": "",
 	} {
-		if got, err := resolve(t.Context(), endpoint); (err != nil) != (want == "") || err == nil && got.String() != want {
+		if got, err := f.resolve(t.Context(), endpoint); (err != nil) != (want == "") || err == nil && got.String() != want {
 			t.Errorf("%s is at %v (%v), want %q", endpoint, got, err, want)
 		}
 	}
+}
+
+func TestMemberIsFoundWithoutItsNameserver(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const endpoint = "https://etcd.test:2379"
+		answers := []netip.Addr{netip.MustParseAddr("10.0.0.1"), netip.MustParseAddr("10.0.0.2")}
+		f := Firewall{Lookup: func(context.Context, string, string) (next []netip.Addr, err error) {
+			if len(answers) == 0 {
+				return nil, errors.New("no answer")
+			}
+			next, answers = answers[:1], answers[1:]
+			return next, nil
+		}}
+		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
+		defer cancel()
+		f.Learn(ctx, []string{endpoint})
+		if got, err := f.resolve(t.Context(), endpoint); err != nil || got.String() != "10.0.0.2:2379" {
+			t.Errorf("it is at %v: %v", got, err)
+		}
+	})
 }

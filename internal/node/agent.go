@@ -73,6 +73,7 @@ type Agent struct {
 	rebuilding         sync.Mutex                   // held while its member is being replaced
 	spec               atomic.Pointer[cluster.Spec] // as the cluster has it
 	stale              atomic.Pointer[[]string]     // components that run as an earlier cluster.yaml had them
+	ejected            atomic.Pointer[[]string]     // client URLs of members of etcd
 	policies           atomic.Pointer[podnet.Keeper]
 	tables             atomic.Pointer[podnet.Tables]
 	zones              atomic.Pointer[zones.Keeper]

@@ -5,6 +5,7 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
+	"net"
 	"net/http"
 	"path/filepath"
 	"slices"
@@ -136,9 +137,16 @@ func (a *Agent) ejectMembers(ctx context.Context) error {
 		return err
 	}
 	defer func() { _ = client.Close() }() // it has only read
-	firewall := ejection.Firewall{Group: component.APIServerGroup, Process: func() int { return a.processOf("kube-apiserver") }}
+	firewall := ejection.Firewall{Group: component.APIServerGroup, Process: func() int { return a.processOf("kube-apiserver") }, Lookup: net.DefaultResolver.LookupNetIP}
+	var beside sync.WaitGroup
+	defer beside.Wait()
+	beside.Go(func() { firewall.Learn(ctx, endpoints) })
+	refuse := func(ctx context.Context, ejected []string) error {
+		a.ejected.Store(&ejected)
+		return firewall.Refuse(ctx, ejected)
+	}
 	ejection.Watch{
-		Endpoints: endpoints, Probe: client.Serves, Refuse: firewall.Refuse, Log: a.options.Log,
+		Endpoints: endpoints, Probe: client.Serves, Refuse: refuse, Log: a.options.Log,
 		Every: max(400*time.Millisecond, time.Duration(spec.Spec.Etcd.ElectionTimeout)/2),
 	}.Run(ctx)
 	return nil

@@ -91,6 +91,9 @@ func (a *Agent) Status(ctx context.Context) cluster.NodeStatus {
 	if stale := a.stale.Load(); stale != nil {
 		s.Stale = *stale
 	}
+	if ejected := a.ejected.Load(); ejected != nil {
+		s.Ejected = *ejected
+	}
 	s.Rotating = a.rotating.Load() > 0 // after Certificates: who sees new ones must see this
 	s.Time = time.Now().UTC()          // last: it is compared with when the answer came
 	return s

@@ -73,6 +73,7 @@ func TestEtcdNodes(t *testing.T) {
 	w, end := l.underWrites(t, "apart")
 	w.patience = 12 * time.Second // etcd's leader is killed
 	t.Run("one is parted from its peers", l.partsEtcdNode)
+	t.Run("a server is parted from a member", l.partsServerFromMember)
 	t.Run("the leader's machine is off", func(t *testing.T) { l.losesEtcdLeader(t, w) })
 	t.Run("the leader's machine is rebooted", func(t *testing.T) {
 		l.inLull(t, "lab", "reboot", l.etcd(t).Leader)
@@ -157,6 +158,22 @@ func (l *lab) partsEtcdNode(t *testing.T) {
 	})
 	l.awaitEjected(t, memberAt(parted), "cp1", "cp2")
 	l.on(t, "cp1", "kuorum", "etcdctl", "endpoint", "status") // fails unless it reaches all three
+}
+
+// partsServerFromMember: all members are well then, and all servers, but one has less in reserve.
+func (l *lab) partsServerFromMember(t *testing.T) {
+	l.run(t, "fault", "cut", "cp2|e3", "--port", "2379")
+	told := func(want bool) {
+		eventually(t, 30*time.Second, func() error {
+			if causes := l.status(t).causes(); slices.Contains(causes, "etcd-ejected cp2") != want {
+				return fmt.Errorf("the status has %q", causes)
+			}
+			return nil
+		})
+	}
+	defer told(false)
+	defer l.run(t, "fault", "heal", "--all")
+	told(true)
 }
 
 func (l *lab) losesEtcdLeader(t *testing.T, w *writer) {
