@@ -80,7 +80,8 @@ func (p Place) router() vrrp.Config {
 // want their packets at the nodes of their pods. What fails is logged once, and tried again.
 func (p Place) Hold(ctx context.Context, api Follower, repeaters vrrp.Repeaters, log *slog.Logger) {
 	for told := ""; ctx.Err() == nil; pause.For(ctx, look) {
-		if err := p.takePart(ctx, api, repeaters, log); err != nil && err.Error() != told {
+		// A holder that was killed has left them here, and there may be no router to see to that.
+		if err := errors.Join(p.takePart(ctx, api, repeaters, log), host.DropAddresses(p.Addresses)); err != nil && err.Error() != told {
 			told = err.Error()
 			log.ErrorContext(ctx, "cannot hold the addresses of Services in turn, will try again", "error", err)
 		}

@@ -333,3 +333,14 @@ func (s *site) turnsTo(m *testnet.Machine, within time.Duration) bool {
 	}
 	return false
 }
+
+// TestRealStraysGoWithoutARouter: a holder was killed, and the next cannot take part, here for want of the node's own address.
+func TestRealStraysGoWithoutARouter(t *testing.T) {
+	s := &site{t: t, all: []netip.Addr{netip.MustParseAddr("10.77.0.100")}}
+	s.join(testnet.New(t).Machine("node", "10.77.0.12/24", "10.77.0.100/32"), Place{Own: netip.MustParseAddr("10.77.0.11"), Priority: 150})
+	for begin := time.Now(); len(s.holders()) > 0; pause.For(t.Context(), 20*time.Millisecond) {
+		if time.Since(begin) > 15*time.Second {
+			t.Fatal("the addresses stay")
+		}
+	}
+}

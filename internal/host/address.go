@@ -38,6 +38,24 @@ func AddAddress(link string, address netip.Addr) error {
 	return nil
 }
 
+// DropAddresses is RemoveAddress for whichever links have them. Those with a network are the machine's own: they stay, which is no error.
+func DropAddresses(addresses []netip.Addr) error {
+	list, err := netlink.AddrList(nil, netlink.FAMILY_ALL)
+	for tries := 1; errors.Is(err, netlink.ErrDumpInterrupted) && tries < 5; tries++ { // as pods come and go
+		list, err = netlink.AddrList(nil, netlink.FAMILY_ALL)
+	}
+	for _, entry := range list {
+		if p, _ := netip.ParsePrefix(entry.IPNet.String()); p.IsSingleIP() && slices.Contains(addresses, p.Addr()) {
+			link := &netlink.Device{LinkAttrs: netlink.LinkAttrs{Index: entry.LinkIndex}}
+			err = errors.Join(err, netlink.AddrDel(link, &netlink.Addr{IPNet: entry.IPNet}))
+		}
+	}
+	if err != nil {
+		return fmt.Errorf("cannot remove virtual addresses from this machine: %w", err)
+	}
+	return nil
+}
+
 // RemoveAddress takes off a link what AddAddress has put there, now or in an
 // earlier run; not there, with the link or without, is no error. The address as
 // the machine's own, with a network, is refused and left.

@@ -50,7 +50,8 @@ func TestAddressComesAndGoes(t *testing.T) {
 }
 
 func comesAndGoes(address netip.Addr) error {
-	for range 2 {
+	drop := func(_ string, a netip.Addr) error { return DropAddresses([]netip.Addr{a}) }
+	for _, remove := range []func(string, netip.Addr) error{RemoveAddress, drop} {
 		for range 2 {
 			if err := errors.Join(AddAddress("eth0", address), AnnounceAddresses("eth0", []netip.Addr{address})); err != nil {
 				return err
@@ -64,7 +65,7 @@ func comesAndGoes(address netip.Addr) error {
 			return fmt.Errorf("it is there as %+v", entry)
 		}
 		for range 2 {
-			if err := RemoveAddress("eth0", address); err != nil {
+			if err := remove("eth0", address); err != nil {
 				return err
 			}
 		}
@@ -72,7 +73,7 @@ func comesAndGoes(address netip.Addr) error {
 			return fmt.Errorf("it is there: %v, %w", entry, err)
 		}
 	}
-	if err := configure("eth0", netip.PrefixFrom(address, 24)); err != nil {
+	if err := errors.Join(configure("eth0", netip.PrefixFrom(address, 24)), drop("eth0", address)); err != nil {
 		return err
 	}
 	if err := RemoveAddress("eth0", address); err == nil || !strings.Contains(err.Error(), "the machine's own") {

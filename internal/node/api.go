@@ -290,7 +290,11 @@ func (a *Agent) withdraw(ctx context.Context, away time.Duration, stays func(con
 			a.yieldLeases(limited)
 		}
 		context.AfterFunc(withdrawn, a.tables.Load().Bypass(ctx)) // for pods that containerd has not ended
-		return nothing{}, a.supervisor.Hold(withdrawn, "endpoint")
+		if err := a.supervisor.Hold(withdrawn, "endpoint"); err != nil {
+			return nothing{}, err
+		}
+		a.dropAddresses()
+		return nothing{}, nil
 	})
 }
 

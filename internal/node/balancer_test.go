@@ -5,6 +5,7 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
+	"fmt"
 	"log/slog"
 	"net"
 	"net/http"
@@ -12,6 +13,7 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"strings"
 	"sync"
@@ -25,6 +27,7 @@ import (
 	"kuorum/internal/component"
 	"kuorum/internal/endpoint"
 	"kuorum/internal/history"
+	"kuorum/internal/host"
 	"kuorum/internal/lease"
 	"kuorum/internal/ledger"
 	"kuorum/internal/loadbalancer"
@@ -364,5 +367,32 @@ func TestSameFileNeedsNoRoom(t *testing.T) {
 	noRoom := os.MkdirAll(file+".new/taken", 0o700)
 	if err := errors.Join(noRoom, writeFiles(c), a.rewrite(c)); err != nil || a.loaded[c.Name] != c.Loaded() {
 		t.Errorf("its file counts as %q, want %q: %v", a.loaded[c.Name], c.Loaded(), err)
+	}
+}
+
+// TestNoAddressOutlivesTheComponents: their holder has crashed, and is not started again, since the node stops.
+func TestNoAddressOutlivesTheComponents(t *testing.T) {
+	runtime.LockOSThread() // for good: its network is another from here on
+	if err := syscall.Unshare(syscall.CLONE_NEWNET); err != nil {
+		t.Fatal(err)
+	}
+	for kind, want := range map[string]string{"vip": "[]", "haproxy": "[]", "address": "[198.18.0.254]"} {
+		spec, err := cluster.Parse("test", []byte("apiVersion: kuorum.dev/v1alpha1\nkind: Cluster\nmetadata: {name: demo}\n"+
+			"spec: {endpoint: {type: "+kind+", address: 198.18.0.254}, network: {loadBalancers: {addresses: [198.18.0.200]}}}\n"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		a := &Agent{options: Options{Log: slog.New(slog.NewTextHandler(t.Output(), nil))}}
+		a.spec.Store(spec)
+		if a.supervisor, err = supervise.New(t.TempDir(), a.options.Log, nil); err != nil {
+			t.Fatal(err)
+		}
+		leave := func(address string) error { return host.AddAddress("lo", netip.MustParseAddr(address)) }
+		if err := errors.Join(leave("198.18.0.254"), leave("198.18.0.200"), a.stopComponents(t.Context())); err != nil {
+			t.Fatal(err)
+		}
+		if have, err := host.Addresses(); err != nil || fmt.Sprint(have) != want {
+			t.Errorf("with an endpoint of type %s the machine has %v, want %s: %v", kind, have, want, err)
+		}
 	}
 }

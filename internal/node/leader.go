@@ -200,6 +200,7 @@ func (a *Agent) yieldLeases(ctx context.Context) {
 // stopComponents ends the balancer last: requests that are under way pass through it,
 // and an API server that stops in order needs a moment to send its clients away.
 func (a *Agent) stopComponents(ctx context.Context) error {
+	defer a.dropAddresses()
 	return errors.Join(a.supervisor.Stop(ctx, "endpoint"), a.supervisor.Stop(ctx))
 }
 

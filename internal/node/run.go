@@ -201,6 +201,19 @@ func await(ctx context.Context, most time.Duration, so func() bool) {
 	}
 }
 
+// dropAddresses is for when those that hold the virtual IP and the addresses of Services have ended. One that had to be killed, or was
+// dead already, has left them here, where the kernel would answer for them beside their next holder.
+func (a *Agent) dropAddresses() {
+	spec := a.spec.Load()
+	all := spec.Spec.Network.LoadBalancers.Pool()
+	if vip, err := netip.ParseAddr(spec.Spec.Endpoint.Address); err == nil && len(spec.VIPHolders()) > 0 { // else it is somebody else's
+		all = append(all, vip)
+	}
+	if err := host.DropAddresses(all); err != nil {
+		a.options.Log.Warn("this machine may answer for addresses of the cluster until it starts again", "error", err)
+	}
+}
+
 // forgetNetwork removes what this node had from its cluster outside of kuorum's own directories: the next one has
 // other addresses.
 func (a *Agent) forgetNetwork(ctx context.Context) error {
@@ -363,6 +376,7 @@ func (a *Agent) dropVIP(ctx context.Context) {
 	if !a.machine.Spec.ServersHoldVIP() || a.server == nil {
 		return
 	}
+	defer a.dropAddresses()
 	for _, name := range []string{cluster.ControllerManagerName, cluster.SchedulerName, "endpoint"} {
 		var keep []string
 		for _, c := range a.components {

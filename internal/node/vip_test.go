@@ -153,6 +153,7 @@ func TestDropVIP(t *testing.T) {
 		t.Fatal(err)
 	}
 	a.machine.Spec, a.components = spec, components
+	a.spec.Store(spec)
 	if a.supervisor, err = supervise.New(filepath.Join(dir, "run"), slog.New(slog.DiscardHandler), processes); err != nil {
 		t.Fatal(err)
 	}
