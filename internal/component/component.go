@@ -64,7 +64,7 @@ const ContainerdTasks = "/run/containerd/io.containerd.runtime.v2.task/k8s.io"
 // SubnetFile is where flannel writes the node's own range of pod addresses.
 const SubnetFile = "/run/flannel/subnet.env"
 
-// ImagesFile exists once containerd holds the images of the bundle; it is on
+// ImagesFile exists once containerd holds the images of the bundle, or has no room for them (bundle.Images); it is on
 // a file system that every boot empties.
 const ImagesFile = RunDir + "/images-imported"
 

@@ -175,7 +175,7 @@ func startBy(file string, spec *cluster.Spec) error {
 	if err != nil {
 		return err
 	}
-	return host.WriteFile(file, text, 0o600)
+	return host.EnsureFile(file, text, 0o600)
 }
 
 // startedBy is what startBy noted; what is on the disk where nothing of this

@@ -344,7 +344,7 @@ func checkFile(command []string, f component.File) (said []byte, err error) {
 // be told to. Files that it would not take do not take the place of those that it has.
 func (a *Agent) rewrite(c component.Component) error {
 	if c.Reload.Signal == 0 {
-		return writeFiles(c)
+		return a.writeOrKeep(c)
 	}
 	if a.loaded[c.Name] == c.Loaded() {
 		return nil

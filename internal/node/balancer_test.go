@@ -370,6 +370,18 @@ func TestSameFileNeedsNoRoom(t *testing.T) {
 	}
 }
 
+// TestAgentBeginsWithAnOlderFile: the machine has other nameservers than at its last boot, and no room to write that down.
+func TestAgentBeginsWithAnOlderFile(t *testing.T) {
+	for _, reread := range []bool{true, false} { // a program that does not would run with the older one for good
+		noRoom := t.TempDir()
+		a := &Agent{options: Options{Log: slog.New(slog.DiscardHandler)}}
+		err := a.rewrite(component.Component{Name: "coredns", Files: []component.File{{Path: noRoom, Mode: 0o600, Reread: reread}}})
+		if begins := err == nil && a.refused; begins != reread {
+			t.Errorf("with a file that is read again (%v): %v; is tried again: %v", reread, err, a.refused)
+		}
+	}
+}
+
 // TestNoAddressOutlivesTheComponents: their holder has crashed, and is not started again, since the node stops.
 func TestNoAddressOutlivesTheComponents(t *testing.T) {
 	runtime.LockOSThread() // for good: its network is another from here on

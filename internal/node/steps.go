@@ -9,13 +9,13 @@ import (
 	"io/fs"
 	"net/netip"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"sync"
 	"time"
 
 	"kuorum/internal/addresspool"
+	"kuorum/internal/bundle"
 	"kuorum/internal/cluster"
 	"kuorum/internal/component"
 	"kuorum/internal/host"
@@ -82,44 +82,35 @@ func forwardIPv6(m component.Machine) error {
 	return host.ForwardIPv6(link)
 }
 
+// writeOrKeep is writeFiles, but an agent that begins does with older files of those that are read again, and tries later: on
+// a full disk it must come as far as to kubelet, which makes room.
+func (a *Agent) writeOrKeep(c component.Component) error {
+	err := writeFiles(c)
+	if err == nil || a.supervisor != nil || !hasFiles(c) {
+		return err
+	}
+	a.options.Log.Error("cannot follow a change, will try again", "error", err)
+	a.refused = true
+	c.Files = slices.DeleteFunc(slices.Clone(c.Files), func(f component.File) bool { return f.Reread })
+	return writeFiles(c)
+}
+
 // importImages gives containerd the images of the bundle, so that none has to
 // be pulled. Kubelet waits for it: component.ImagesFile is part of
 // containerd's readiness.
 func (a *Agent) importImages(ctx context.Context) error {
-	if _, err := os.Stat(component.ImagesFile); err == nil {
-		return nil // an earlier agent has done it since this machine started
-	}
-	// There are no pods yet. A power cut leaves the records of their addresses empty, and who has an address without
-	// a name keeps it for ever.
-	if err := os.RemoveAll(component.AddressesDir); err != nil {
-		a.options.Log.Warn("addresses of pods that are gone may stay taken", "error", err)
-	}
-	a.retry(ctx, "import images", func(ctx context.Context) error {
-		archives, err := filepath.Glob(filepath.Join(a.options.Bundle, "images", "*.tar"))
-		if err != nil {
-			return err
-		}
-		if _, err := os.Stat(component.ContainerdSocket); err != nil {
-			return err
-		}
-		for _, archive := range archives {
-			if err := a.importImage(ctx, archive); err != nil {
-				return err
+	// Without that file there are no pods yet. A power cut leaves the records of their addresses empty, and who has an address without
+	// a name keeps it for ever. The directory stays: on a full disk the plugin could make none, and no pod be evicted.
+	if _, err := os.Stat(component.ImagesFile); err != nil {
+		records, _ := filepath.Glob(component.AddressesDir + "/*") // the pattern is good
+		for _, record := range records {
+			if err := os.Remove(record); err != nil {
+				a.options.Log.Warn("the address of a pod that is gone may stay taken", "error", err)
 			}
 		}
-		return host.WriteFile(component.ImagesFile, nil, 0o644)
-	})
-	return nil
-}
-
-func (a *Agent) importImage(ctx context.Context, archive string) error {
-	limited, cancel := context.WithTimeout(ctx, time.Minute)
-	defer cancel()
-	ctr := filepath.Join(a.options.Bundle, "bin", "ctr")
-	out, err := exec.CommandContext(limited, ctr, "--address", component.ContainerdSocket, "--namespace", "k8s.io", "images", "import", component.Synced, archive).CombinedOutput()
-	if err != nil {
-		return fmt.Errorf("cannot import %s: %w: %s", filepath.Base(archive), err, bytes.TrimSpace(out))
 	}
+	images := bundle.Images{Dir: a.options.Bundle, Socket: component.ContainerdSocket, Flag: component.Synced, Note: component.ImagesFile}
+	a.retry(ctx, "import images", images.Import)
 	return nil
 }
 

@@ -290,10 +290,11 @@ func TestFullDisk(t *testing.T) {
 	l := ownLab(t, "disk", "--servers", "3")
 	l.awaitReady(t)
 	leader := l.awaitEtcd(t, "healthy").Leader
-	follower := map[string]string{"cp1": "cp2", "cp2": "cp3", "cp3": "cp1"}[leader]
-	for _, victim := range []string{follower, leader} {
+	next := map[string]string{"cp1": "cp2", "cp2": "cp3", "cp3": "cp1"}
+	for _, victim := range []string{next[leader], leader} {
 		t.Run(victim, func(t *testing.T) { l.fullDisk(t, victim) })
 	}
+	t.Run("boot", func(t *testing.T) { l.bootsOnFullDisk(t, next[next[leader]]) })
 }
 
 func (l *lab) fullDisk(t *testing.T, victim string) {

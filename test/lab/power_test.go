@@ -69,6 +69,36 @@ func (l *lab) waitedForNothing(t *testing.T, servers ...string) {
 	}
 }
 
+// bootsOnFullDisk: a pod has taken the last block of a server's disk, and somebody has tried the power switch. kubelet must run, and
+// set out to evict it. Whether that succeeds without a free block is up to containerd. The machine is left off.
+func (l *lab) bootsOnFullDisk(t *testing.T, machine string) {
+	l.kubectl(t, "run", "hog", "--image=registry.k8s.io/pause:3.10.2", "--override-type=strategic", `--overrides={"spec": {"nodeName": "`+machine+`",
+		"volumes": [{"name": "all", "emptyDir": {}}], "containers": [{"name": "hog", "volumeMounts": [{"name": "all", "mountPath": "/all"}]}]}}`)
+	l.kubectl(t, "wait", "--for=condition=Ready", "--timeout=1m", "pod/hog")
+	l.run(t, "lab", "stop", "--power", machine)
+	d := disk{file: filepath.Join(tests.dir, "full"), dir: l.disk(machine, "var")}
+	onHost(t, "mkfs.ext4", "-q", "-m0", "-d", d.dir, d.file, "2G")
+	d.mount(t)
+	t.Cleanup(func() {
+		l.run(t, "lab", "stop", "--power", "--force-quorum-loss", machine)
+		d.unmount(t)
+		onHost(t, "rm", d.file)
+	})
+	onHost(t, "sh", "-ec", `rm -f "$0"/lib/kuorum/etcd/member/wal/*.tmp # etcd would, and so make room
+		sync -f "$0"
+		cd "$0"/lib/kubelet/pods/*/volumes/*empty-dir/all
+		fallocate -l $(($(df -B1 --output=avail . | tail -1) - 100000)) most
+		! dd if=/dev/zero of=rest bs=4k oflag=sync`, d.dir)
+	l.run(t, "lab", "start", "--wait=false", machine)
+	patiently(t, time.Minute, func() error {
+		if r := try(t, "-c", l.name, "kubectl", "events", "--for=pod/hog"); !strings.Contains(r.out, "Evicted") {
+			return fmt.Errorf("the pod is not evicted: %s%s", r.out, r.talk)
+		}
+		return nil
+	})
+	l.on(t, machine, "test", "-d", "/var/lib/cni/networks/kuorum") // no pod's network can be removed without
+}
+
 // disk is an ext4 in a file.
 type disk struct{ file, dir string }
 
