@@ -245,13 +245,22 @@ func (p place) runAll(ctx context.Context, o options) error {
 		err := p.ofRun(n).runSuite(ctx, o, previous)
 		if f, ok := errors.AsType[failedSpecs](err); ok && o.smoke && f.left == nil && f.number <= secondTries {
 			fmt.Fprintf(os.Stderr, "%v; they get a second try\n", f)
-			err = p.ofRun(n).runSuite(ctx, o, previous)
+			err = p.ofRun(n).secondTry(ctx, o)
 		}
 		if err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// secondTry is a run of its own, in a lab that the first has made warm, and in which that has left nothing.
+func (p place) secondTry(ctx context.Context, o options) error {
+	first := p.savedBaseline()
+	if err := os.Remove(filepath.Join(p.results, baselineFile)); err != nil {
+		return err
+	}
+	return p.runSuite(ctx, o, first)
 }
 
 // place is where everything is, below the top directory of the source.

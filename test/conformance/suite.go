@@ -110,7 +110,7 @@ func (p place) verdict(o options, chosen outcomes, left error) error {
 	}
 	switch {
 	case len(chosen) == 0:
-		return errors.New("no spec was run: none has such a name")
+		return errors.New("no spec was run: FOCUS must match a part of a name, and SKIP must not")
 	case chosen.count(passed) == 0:
 		return fmt.Errorf("all specs have skipped themselves: their reasons are in %s", p.results)
 	case o.smoke:

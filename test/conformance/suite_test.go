@@ -166,3 +166,8 @@ func TestUpdateReplacesItsPackage(t *testing.T) {
 		}
 	}
 }
+
+func TestMemoryIsJudgedOfASecondTry(t *testing.T) {
+	const tries = "if mkdir tried; then ends a FAILED; else ends a; echo 16 38 92 150 >has; fi"
+	onStage(t, func(s stage) { s.expect(options{smoke: true}, tries, "more than before") })
+}
