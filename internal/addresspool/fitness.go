@@ -63,7 +63,7 @@ type checkups struct{ healthy, current, behind, needed time.Time }
 
 // judge notes s. A holder is the last to be outdated and the first to be fit again, so an API that fails for all
 // moves nothing, although nodes learn of it some moments apart. Of several that were needed, too, it is the last.
-// One that was outdated when it took them stays so.
+// One that was without the API when it took them gets no such grace.
 func (c *checkups) judge(now time.Time, s sight) fitness {
 	if s.healthy {
 		c.healthy = now

@@ -284,7 +284,7 @@ func flip(t *testing.T, pattern, marker string) (found bool) {
 
 // TestFullDisk fills the disk of a follower, then that of the leader: the others
 // go on, nothing acknowledged is lost, the status names the disk, and when there
-// is room again the member comes back by itself.
+// is room again the member comes back by itself. The third server boots on a full one.
 func TestFullDisk(t *testing.T) {
 	afterShared(t)
 	l := ownLab(t, "disk", "--servers", "3")
