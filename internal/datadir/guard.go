@@ -99,13 +99,25 @@ func (g *Guard) look(ctx context.Context) *cluster.OldData {
 	if old == nil {
 		return nil
 	}
-	g.known = Mark{Cluster: hex(last.Cluster), Member: hex(last.Member), Index: old.Had, At: old.At}
 	if _, err := os.Stat(g.Accept); err == nil {
 		g.Log.Warn("etcd starts from older data than it had, since somebody wants it to", "why", old.Why(), "file", g.Accept)
 		g.known = Mark{} // the file goes once the marks are of this data
 		return nil
 	}
+	g.remember(Mark{Cluster: hex(last.Cluster), Member: hex(last.Member), Index: old.Had, At: old.At})
 	return old
+}
+
+// remember has a refusal outlast those who have told of the mark, and this machine's power: a disk that was put back
+// has a mark as old as its data.
+func (g *Guard) remember(mark Mark) {
+	if mark == g.known {
+		return
+	}
+	g.known = mark
+	if err := WriteMark(g.Mark, mark); err != nil {
+		g.Log.Warn("the next agent may take etcd's older data for new", "error", err)
+	}
 }
 
 // gone is for a member without any data. One that has run before must not begin anew with its

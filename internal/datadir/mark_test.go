@@ -274,6 +274,19 @@ func TestGuardRefuses(t *testing.T) {
 	}
 }
 
+// TestRefusalOutlastsAReboot, also of those who have told of the mark: without a quorum they tell of none then.
+func TestRefusalOutlastsAReboot(t *testing.T) {
+	t.Parallel()
+	before, after := newDesk(t), newDesk(t)
+	before.others, after.Mark = []Mark{{"c1", "a1", 200, noon()}}, before.Mark
+	if before.May(t.Context()) == nil {
+		t.Fatal("older data is not refused")
+	}
+	if after.May(t.Context()) == nil {
+		t.Error("etcd may start")
+	}
+}
+
 // TestFirstStart: nobody is asked, and notes about an earlier member, whose IDs the
 // next one may get, are gone.
 func TestFirstStart(t *testing.T) {
