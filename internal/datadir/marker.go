@@ -60,6 +60,9 @@ func (m *Marker) turn(ctx context.Context) error {
 			return err
 		}
 	}
+	if process != m.saved.process {
+		m.mark = Mark{} // this one may run on older data that its owner has accepted
+	}
 	if index, ok := m.saved.see(process, s.RaftIndex); ok {
 		m.mark, m.told = Mark{Cluster: s.Cluster, Member: s.ID, Index: index, At: time.Now().UTC().Truncate(time.Second)}, false
 	}

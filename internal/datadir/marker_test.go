@@ -51,8 +51,10 @@ func TestMarker(t *testing.T) {
 		told     int    // how often etcd was told until then
 		accepted bool   // the owner's word still counts
 	}{
-		{process: 7, index: 10, accepted: true},
-		{process: 7, index: 10, accepted: true},
+		{process: 6, index: 200, accepted: true},
+		{process: 6, index: 210, telling: noQuorum, file: 200, accepted: true},
+		{process: 7, index: 10, file: 200, accepted: true}, // restored
+		{process: 7, index: 10, file: 200, accepted: true},
 		{process: 7, index: 12, telling: noQuorum, file: 10, accepted: true},
 		{process: 7, index: 12, file: 10, told: 1},
 		{process: 7, index: 12, file: 10, told: 1},
