@@ -22,27 +22,24 @@ const (
 // work is the containers of one sandbox that were cut short, without those known to be sidecars. There is one at least.
 type work []container
 
-// failJobs sees to it that no Job counts as done whose containers were cut short: the next kubelet would take one
-// that has answered its signal with the code 0 for that. pods has those that the API has told of.
-func (n Node) failJobs(ctx context.Context, ended []container, pods map[kubeapi.Key]pod) error {
-	marking, cancel := context.WithTimeout(ctx, RequestPatience)
-	defer cancel()
-	discarding, cancel := context.WithTimeout(ctx, RequestPatience+discardPatience)
-	defer cancel()
+// failJobs sees to it that no Job counts as done whose containers are cut short: the next kubelet would take one
+// that has answered its signal with the code 0 for that. Each waits for the end of its own pod only, since the power may not
+// last for the others. pods has those that the API has told of.
+func (n Node) failJobs(ctx context.Context, ending []container, pods map[kubeapi.Key]pod) error {
 	var all errgroup.Group
-	all.SetLimit(atOnce)
-	for _, w := range bySandbox(ended) {
-		switch p, known := pods[w[0].pod()]; {
-		case !known:
-			all.Go(func() error { return n.discardIfJob(discarding, w) })
-		case slices.Contains(p.Metadata.OwnerReferences, owner{"batch/v1", "Job"}):
-			all.Go(func() error {
-				if n.markFailed(marking, p) == nil {
-					return nil
+	busy := make(chan struct{}, atOnce)
+	for sandbox, w := range bySandbox(ending) {
+		all.Go(func() error {
+			for _, c := range ending {
+				if c.Sandbox == sandbox {
+					<-c.ended
 				}
-				return n.discard(discarding, w)
-			})
-		}
+			}
+			ended := time.Now()
+			busy <- struct{}{}
+			defer func() { <-busy }()
+			return n.failIfJob(ctx, w, pods, ended)
+		})
 	}
 	if err := all.Wait(); err != nil {
 		return fmt.Errorf("a Job that was cut short may count as done: %w", err)
@@ -50,9 +47,25 @@ func (n Node) failJobs(ctx context.Context, ended []container, pods map[kubeapi.
 	return nil
 }
 
-func bySandbox(ended []container) map[string]work {
+// failIfJob counts its time from when w has ended, however long it has waited for its turn.
+func (n Node) failIfJob(ctx context.Context, w work, pods map[kubeapi.Key]pod, ended time.Time) error {
+	marking, cancel := context.WithDeadline(ctx, ended.Add(RequestPatience))
+	defer cancel()
+	discarding, cancel := context.WithDeadline(ctx, ended.Add(RequestPatience+discardPatience))
+	defer cancel()
+	p, known := pods[w[0].pod()]
+	if !known {
+		return n.discardIfJob(discarding, w)
+	}
+	if !slices.Contains(p.Metadata.OwnerReferences, owner{"batch/v1", "Job"}) || n.markFailed(marking, p) == nil {
+		return nil
+	}
+	return n.discard(discarding, w)
+}
+
+func bySandbox(ending []container) map[string]work {
 	works := map[string]work{}
-	for _, c := range ended {
+	for _, c := range ending {
 		if c.turn == 0 {
 			works[c.Sandbox] = append(works[c.Sandbox], c)
 		}

@@ -30,6 +30,29 @@ func TestOnlyJobsThatWereAtWorkFail(t *testing.T) {
 	})
 }
 
+// TestJobFailsBeforeOthersHaveEnded: the power may not last that long. Its own sidecars it waits for.
+func TestJobFailsBeforeOthersHaveEnded(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const job = `{"apiVersion":"batch/v1","kind":"Job"}`
+		a := &api{
+			pods:    map[string]string{"quick": "False", "slow": "False"},
+			owners:  map[string]string{"quick": job, "slow": job},
+			specs:   map[string]string{"slow": `"initContainers":[{"name":"proxy","restartPolicy":"Always"}]`},
+			changes: []change{{Event: kubeapi.Event{Kind: kubeapi.Synced}}},
+		}
+		n := a.node()
+		n.Runtime = &runtime{processes: []process{{id: "quick/a"}, {id: "slow/a"}, {id: "slow/proxy", takes: 20 * time.Second}}}
+		time.AfterFunc(spread+time.Second, func() {
+			a.mu.Lock()
+			defer a.mu.Unlock()
+			if diff := cmp.Diff([]string{"/api/v1/nodes/w1/status", "/api/v1/namespaces/shop/pods/quick/status"}, a.patched); diff != "" {
+				t.Error(diff)
+			}
+		})
+		checkEnd(t, n.ShutDown, spread+20*time.Second, "")
+	})
+}
+
 func TestJobFailsThoughAConnectionEnds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const status = "/api/v1/namespaces/shop/pods/works/status"

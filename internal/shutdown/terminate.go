@@ -47,7 +47,9 @@ func (n Node) terminate(ctx context.Context, pods map[kubeapi.Key]pod) error {
 		return err
 	}
 	first, last := order(running, pods)
-	return errors.Join(n.stopAll(ctx, first, regularGrace), n.stopAll(ctx, last, criticalGrace), n.failJobs(ctx, slices.Concat(first, last), pods))
+	failed := make(chan error, 1)
+	go func() { failed <- n.failJobs(ctx, slices.Concat(first, last), pods) }()
+	return errors.Join(n.stopAll(ctx, first, regularGrace), n.stopAll(ctx, last, criticalGrace), <-failed)
 }
 
 // spec is what counts here of a PodSpec (v1), and is not noted with its containers.
