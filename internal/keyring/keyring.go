@@ -29,7 +29,7 @@ func Keys(dir string) (*pki.Set, error) {
 
 func readAll(root string) (map[string][]byte, error) {
 	files := map[string][]byte{}
-	err := filepath.WalkDir(root, func(path string, entry fs.DirEntry, err error) error {
+	err := walkLinked(root, func(path string, entry fs.DirEntry, err error) error {
 		if err != nil || entry.IsDir() {
 			return err
 		}
@@ -55,7 +55,7 @@ func Files(dir string) (map[string][]byte, error) {
 }
 
 func walk(dir string, see func(name string, data []byte)) error {
-	return filepath.WalkDir(dir, func(path string, entry fs.DirEntry, err error) error {
+	return walkLinked(dir, func(path string, entry fs.DirEntry, err error) error {
 		if err != nil || entry.IsDir() || !slices.Contains([]string{".crt", ".key", ".pub", ".pem", ".conf"}, filepath.Ext(path)) {
 			return err
 		}
@@ -65,6 +65,16 @@ func walk(dir string, see func(name string, data []byte)) error {
 		}
 		see(strings.TrimPrefix(path, dir+"/"), data)
 		return err
+	})
+}
+
+// walkLinked is filepath.WalkDir for those who keep their keys on another disk: dir may be a symbolic link, and so may its pki.
+func walkLinked(dir string, visit fs.WalkDirFunc) error {
+	return filepath.WalkDir(dir+"/", func(path string, entry fs.DirEntry, err error) error {
+		if err == nil && entry.Type() == fs.ModeSymlink && path == filepath.Join(dir, "pki") {
+			return filepath.WalkDir(path+"/", visit)
+		}
+		return visit(path, entry, err)
 	})
 }
 

@@ -24,3 +24,17 @@ func TestWriteKeepsAnUnfinishedOne(t *testing.T) {
 	must(t, err)
 	must(t, Write(dir, []pki.File{file("sa.pub")}))
 }
+
+// TestFilesBehindLinks: a node that finds none renews them without end.
+func TestFilesBehindLinks(t *testing.T) {
+	dir := filepath.Join(t.TempDir(), "kuorum")
+	must(t, os.Symlink(t.TempDir(), dir))
+	must(t, os.Symlink(t.TempDir(), filepath.Join(dir, "pki")))
+	must(t, Write(dir, []pki.File{{Path: "a.conf", Data: []byte("a"), Mode: 0o600}, {Path: "pki/b.key", Data: []byte("b"), Mode: 0o600}}))
+	if files, err := Files(dir); err != nil || string(files["a.conf"])+string(files["pki/b.key"]) != "ab" {
+		t.Errorf("the files are %q: %v", files, err)
+	}
+	if keys, err := readAll(filepath.Join(dir, "pki")); err != nil || string(keys["b.key"]) != "b" {
+		t.Errorf("the keys are %q: %v", keys, err)
+	}
+}
