@@ -181,3 +181,24 @@ func TestRealResolverOutlivesAFlush(t *testing.T) {
 	hear(t, testnet.Talk(t, node.Role("tables", "1s")), "looked")
 	ask("169.254.20.10")
 }
+
+// TestRealOnlyDNSAtItsAddress: a NetworkPolicy that lets a pod speak with all pods must not let it to its node's sshd.
+func TestRealOnlyDNSAtItsAddress(t *testing.T) {
+	t.Parallel()
+	sw := testnet.New(t)
+	node, pod := sw.Machine("node", "10.244.1.1/24", "169.254.20.10/32"), sw.Machine("pod", "10.244.1.2/24")
+	pod.Run("ip", "route", "add", "default", "via", "10.244.1.1")
+	hear(t, testnet.Talk(t, node.Role("pod")), "ready")
+	hear(t, testnet.Talk(t, node.Role("tables", "1s")), "looked")
+	for to, want := range map[string]string{"10.244.1.1:80": "<nil>", "169.254.20.10:53": "refused", "169.254.20.10:80": "timeout"} {
+		ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
+		conn, err := host.DialIn(ctx, pod.File(), "tcp", to)
+		cancel()
+		if err == nil {
+			err = conn.Close()
+		}
+		if !strings.Contains(fmt.Sprint(err), want) {
+			t.Errorf("%s: got %v, want %s", to, err, want)
+		}
+	}
+}

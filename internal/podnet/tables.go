@@ -157,10 +157,14 @@ func (t Tables) own() *ruleSet {
 		{chain: chainOf(nftable.IP, "kuorum-api", "prerouting"), hook: "type nat hook prerouting priority -150", wants: toAPI},
 		{chain: chainOf(nftable.IP, "kuorum-api", "output"), hook: "type nat hook output priority -150", wants: toAPI},
 		// The link of a pod with a hostPort has route_localnet, by which it would reach all that listens on the loopback
-		// (CVE-2020-8558). kubelet's own rule against that needs iptables.
+		// (CVE-2020-8558). kubelet's own rule against that needs iptables. The address of the DNS is on the loopback too, and
+		// NetworkPolicies take it for a pod's: whatever listens on all addresses, as sshd does, would answer there.
 		{
 			chain: chainOf(nftable.IP, "kuorum-loopback", "input"), hook: "type filter hook input priority filter",
-			wants: []string{"ip daddr != 127.0.0.0/8 accept", "iif lo accept", "ct state established,related accept", "ct status dnat accept", "drop"},
+			wants: []string{
+				fmt.Sprintf("ip daddr %s iif != lo ct state new meta l4proto != icmp th dport != 53 drop", t.DNS),
+				"ip daddr != 127.0.0.0/8 accept", "iif lo accept", "ct state established,related accept", "ct status dnat accept", "drop",
+			},
 		},
 	}}
 }
