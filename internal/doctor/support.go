@@ -37,7 +37,7 @@ type Document struct {
 	Data []byte
 }
 
-// WriteSupport writes an archive (tar, gzip, mode 0600) of documents and of
+// WriteSupport writes an archive (tar, gzip, mode 0600) of whole documents and of
 // what the sources have of their files: the last 2000 lines of each. Every
 // line that looks like a secret is replaced, in all of them. What
 // cannot be read is listed in the archive's README, with how many lines were
@@ -47,7 +47,7 @@ func WriteSupport(file string, documents []Document, sources []Source, now time.
 	zip := gzip.NewWriter(&a.out)
 	a.tar = tar.NewWriter(zip)
 	for _, d := range documents {
-		if err := a.add(d.Name, d.Data); err != nil {
+		if err := a.write(d.Name, a.clean(d.Name, d.Data)); err != nil {
 			return 0, err
 		}
 	}
@@ -138,11 +138,15 @@ func readEnd(root *os.Root, name string) ([]byte, error) {
 // add cleans before it cuts to size: the cut must not take the begin of a key,
 // which has fewer than keyLines.
 func (a *archive) add(name string, data []byte) error {
-	clean, removed := a.filter.clean(host.LastLines(data, supportLines+keyLines))
+	return a.write(name, host.LastLines(a.clean(name, host.LastLines(data, supportLines+keyLines)), supportLines))
+}
+
+func (a *archive) clean(name string, data []byte) []byte {
+	clean, removed := a.filter.clean(data)
 	if removed > 0 {
 		fmt.Fprintf(&a.notes, "%s: %d lines were replaced\n", name, removed)
 	}
-	return a.write(name, host.LastLines(clean, supportLines))
+	return clean
 }
 
 func (a *archive) write(name string, data []byte) error {

@@ -186,3 +186,14 @@ func TestWriteSupport(t *testing.T) {
 		t.Errorf("more than was asked for: %v", got)
 	}
 }
+
+// TestSupportHasWholeDocuments: the status of a dozen nodes has more lines than are taken of a log.
+func TestSupportHasWholeDocuments(t *testing.T) {
+	file, status := filepath.Join(t.TempDir(), "support.tgz"), "[\n"+strings.Repeat("  1,\n", 2*supportLines)+"  1]\n"
+	if _, err := WriteSupport(file, []Document{{"status.json", []byte(status)}}, nil, time.Now()); err != nil {
+		t.Fatal(err)
+	}
+	if got := unpack(t, file)["status.json"]; got != status {
+		t.Errorf("it has %d of %d bytes", len(got), len(status))
+	}
+}
