@@ -229,11 +229,8 @@ func (p patient) examine(ctx context.Context) ([]doctor.Check, error) {
 func (p patient) examineKernel(ctx context.Context) []doctor.Check {
 	var checks []doctor.Check
 	network := p.spec.Spec.Network
-	if network.Backend == cluster.BackendVXLAN {
-		checks = append(checks, doctor.VXLAN(host.TryVXLAN()))
-	}
 	if p.mayRunPods() {
-		checks = append(checks, doctor.ConnectTimeout(podnet.TryConnectTimeout(ctx, network)))
+		checks = append(doctor.Backend(network), doctor.ConnectTimeout(podnet.TryConnectTimeout(ctx, network)))
 	}
 	if p.mayRunPods() && len(network.LoadBalancers.Addresses) > 0 {
 		checks = append(checks, doctor.LocalTraffic(addresspool.TryRoutes(ctx)))

@@ -2,6 +2,7 @@ package doctor
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -23,7 +24,7 @@ const (
 const swapUsed = 100 << 20
 
 // System is what nothing works without: the kernel's parts and the programs of
-// the machine. `kuorum up` asks for the same.
+// the machine. `kuorum up` and `kuorum join` ask for the same.
 func (f Facts) System() []Check {
 	return []Check{f.nft(), f.kernel(), f.overlay(), f.namespaces(), f.cgroups()}
 }
@@ -37,6 +38,22 @@ func (f Facts) Space(need Need) []Check {
 // More is what is good to know beside System and Space.
 func (f Facts) More(need Need) []Check {
 	return []Check{f.processors(need), f.swap(), f.rights()}
+}
+
+// FitsRole is the first thing that this machine lacks to be a node of that role, as a cluster.Problem. dir is where
+// the node's data is to be. It blocks as Measure does.
+func FitsRole(ctx context.Context, role cluster.Role, dir string) error {
+	if role == cluster.RoleBalancer {
+		return Balancer().Problem()
+	}
+	if !role.RunsPods() {
+		return nil
+	}
+	facts, err := Measure(ctx, dir)
+	if err != nil {
+		return err
+	}
+	return FirstProblem(facts.System())
 }
 
 // Balancer is whether this machine has the programs of nodes with the role balancer.

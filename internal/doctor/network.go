@@ -1,6 +1,7 @@
 package doctor
 
 import (
+	"cmp"
 	"fmt"
 	"net"
 	"net/netip"
@@ -19,13 +20,21 @@ type wiring struct {
 }
 
 // FitsNetwork is nil if this machine, at that address of its own, can run pods in a cluster's network. What does not fit is a
-// *cluster.Problem with ExitRefused that names the field of cluster.yaml. Nothing is changed.
+// *cluster.Problem with ExitRefused that names the field of cluster.yaml; what its kernel lacks is Backend's. Nothing is changed.
 func FitsNetwork(n cluster.Network, address string) error {
 	w, err := lookAtWiring(n, address)
 	if err != nil {
 		return fmt.Errorf("cannot compare this machine's network with the cluster's: %w", err)
 	}
-	return w.fits(n)
+	return cmp.Or(w.fits(n), FirstProblem(Backend(n)))
+}
+
+// Backend tries what the pod network's backend needs of this kernel, if anything.
+func Backend(n cluster.Network) []Check {
+	if n.Backend != cluster.BackendVXLAN {
+		return nil
+	}
+	return []Check{VXLAN(host.TryVXLAN())}
 }
 
 func lookAtWiring(n cluster.Network, address string) (w wiring, err error) {

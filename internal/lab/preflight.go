@@ -49,7 +49,7 @@ func checkHost(ctx context.Context, root string, spec *cluster.Spec, l *Lab) err
 	if err != nil {
 		return err
 	}
-	if err := doctor.FirstProblem(facts.System()); err != nil {
+	if err := doctor.FirstProblem(append(facts.System(), doctor.Backend(spec.Spec.Network)...)); err != nil {
 		return err
 	}
 	if err := checkPath(l); err != nil {

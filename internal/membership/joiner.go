@@ -71,7 +71,7 @@ func (j *Joiner) Steps() []step.Step {
 	}, votes...), await)
 }
 
-func (j *Joiner) checkMachine(context.Context) error {
+func (j *Joiner) checkMachine(ctx context.Context) error {
 	disk, err := Read(j.Dir)
 	if err == nil {
 		return &cluster.Problem{
@@ -90,10 +90,8 @@ func (j *Joiner) checkMachine(context.Context) error {
 			Do:   "kuorum leave --force    (moves it away, to " + filepath.Join(j.Data, leftDir) + ")", Exit: cluster.ExitRefused,
 		}
 	}
-	if j.Node.Role == cluster.RoleBalancer {
-		if err := doctor.Balancer().Problem(); err != nil {
-			return err
-		}
+	if err := doctor.FitsRole(ctx, j.Node.Role, j.Data); err != nil {
+		return err
 	}
 	_, err = j.client(j.Servers[0])
 	return err

@@ -136,6 +136,7 @@ func TestCheckMachine(t *testing.T) {
 	t.Parallel()
 	v := newVillage(t)
 	j := v.joiner("cp1")
+	j.Node.Role = cluster.RoleEtcd // which asks nothing of this computer
 	j.Dir, j.Data = filepath.Join(t.TempDir(), "etc"), filepath.Join(t.TempDir(), "var")
 	must(t, j.checkMachine(t.Context()))
 	must(t, os.MkdirAll(filepath.Join(j.Data, "etcd/member"), 0o700))
