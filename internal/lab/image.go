@@ -53,25 +53,25 @@ func checkImage(file string) ([]string, error) {
 		return nil, err
 	}
 	all, err := readArchive(in)
-	switch {
-	case err != nil:
+	if err != nil {
 		return nil, err
-	case len(all) == 0:
+	}
+	if index, ok := all[ociIndex]; ok { // containerd heeds no other then
+		return imageNames(ociIndex, index.json)
+	}
+	index, ok := all[dockerIndex]
+	if !ok {
 		return nil, errors.New("it is no image archive: it holds neither index.json (OCI) nor manifest.json (docker)")
 	}
-	for _, name := range []string{ociIndex, dockerIndex} { // containerd heeds the first that is there
-		if data, ok := all[name]; ok {
-			return imageNames(name, data)
-		}
-	}
-	return nil, nil
+	names, err := imageNames(dockerIndex, index.json)
+	return names, cmp.Or(err, checkLayers(all))
 }
 
 // What an archive says of its images.
 const (
 	ociIndex    = "index.json"
 	dockerIndex = "manifest.json"
-	indexAtMost = 4 << 20 // bytes of it that are read
+	jsonAtMost  = 4 << 20 // bytes that are kept of each such file
 )
 
 // imageNames are the names by which pods can ask for the images of an index. containerd makes
@@ -106,45 +106,69 @@ func imageNames(index string, data []byte) ([]string, error) {
 	return names, nil
 }
 
-// readArchive reads in to its end, and returns the indexes of images that it holds.
-func readArchive(in io.Reader) (map[string][]byte, error) {
-	indexes := map[string][]byte{}
+// checkLayers compares the layers of a docker archive, whose names need not be digests, with what their images' configurations say.
+func checkLayers(all map[string]archived) error {
+	var images []struct {
+		Config string
+		Layers []string
+	}
+	if err := json.Unmarshal(all[dockerIndex].json, &images); err != nil {
+		return fmt.Errorf("the archive is damaged: cannot read %s: %w", dockerIndex, err)
+	}
+	for _, image := range images {
+		var config struct {
+			RootFS struct {
+				DiffIDs []string `json:"diff_ids"`
+			}
+		}
+		if err := json.Unmarshal(all[path.Clean(image.Config)].json, &config); err != nil {
+			return fmt.Errorf("the archive is damaged: cannot read %s: %w", image.Config, err)
+		}
+		for _, name := range image.Layers {
+			layer, ok := all[path.Clean(name)]
+			if !ok || layer.diffID != "" && !slices.Contains(config.RootFS.DiffIDs, layer.diffID) {
+				return fmt.Errorf("the archive is damaged: %s is missing, or is no layer of its image", name)
+			}
+		}
+	}
+	return nil
+}
+
+// archived is what is kept of a file in an archive.
+type archived struct {
+	json   []byte // its content, if it begins like that
+	diffID string // its digest, if it is a plain tar
+}
+
+// readArchive reads in to its end, and returns its files by their names.
+func readArchive(in io.Reader) (map[string]archived, error) {
+	all := map[string]archived{}
 	last := &lastBlock{in: in}
 	archive := tar.NewReader(last)
-	entries := 0
-	for ; ; entries++ {
+	for {
 		header, err := archive.Next()
 		if errors.Is(err, io.EOF) {
 			break
 		}
-		if err != nil && entries == 0 {
+		if err != nil && len(all) == 0 {
 			return nil, fmt.Errorf("it is no archive of tar, plain or compressed with gzip: %w", err)
 		}
 		if err != nil {
 			return nil, fmt.Errorf("the archive is cut short or damaged: %w", err)
 		}
-		var index bytes.Buffer
-		name := path.Clean(header.Name)
-		content := io.Reader(archive)
-		if name == ociIndex || name == dockerIndex {
-			content = io.MultiReader(io.TeeReader(io.LimitReader(archive, indexAtMost), &index), archive)
-		}
-		if err := checkEntry(header, content); err != nil {
+		if all[path.Clean(header.Name)], err = readEntry(header, archive); err != nil {
 			return nil, err
-		}
-		if name == ociIndex || name == dockerIndex {
-			indexes[name] = index.Bytes()
 		}
 	}
 	// A tar cut between two files reads like a whole one, but for the blocks of
 	// zeros that end it; gzip's checksum comes after those.
-	if entries > 0 && last.block != [512]byte{} {
+	if len(all) > 0 && last.block != [512]byte{} {
 		return nil, errors.New("the archive is cut short: its end is missing")
 	}
 	if _, err := io.Copy(io.Discard, in); err != nil {
 		return nil, fmt.Errorf("the archive is cut short or damaged: %w", err)
 	}
-	return indexes, nil
+	return all, nil
 }
 
 // lastBlock is a reader that remembers the last 512 bytes it gave.
@@ -180,21 +204,27 @@ func uncompressed(f *os.File) (io.Reader, error) {
 	return z, nil
 }
 
-// checkEntry reads one file of the archive; a blob must have the digest that
+// readEntry reads one file of the archive; a blob must have the digest that
 // its name says.
-func checkEntry(header *tar.Header, content io.Reader) error {
+func readEntry(header *tar.Header, content io.Reader) (file archived, err error) {
 	sum := sha256.New()
-	if _, err := io.Copy(sum, content); err != nil {
-		return fmt.Errorf("the archive is cut short or damaged in %s: %w", header.Name, err)
+	head, err := io.ReadAll(io.TeeReader(io.LimitReader(content, jsonAtMost), sum))
+	if err == nil {
+		_, err = io.Copy(sum, content)
 	}
-	digest, blob := strings.CutPrefix(path.Clean(header.Name), "blobs/sha256/")
-	if !blob || header.Typeflag != tar.TypeReg {
-		return nil
+	if err != nil {
+		return file, fmt.Errorf("the archive is cut short or damaged in %s: %w", header.Name, err)
 	}
-	if got := hex.EncodeToString(sum.Sum(nil)); got != digest {
-		return fmt.Errorf("the archive is damaged: blob %.12s has the content of %.12s", digest, got)
+	got := hex.EncodeToString(sum.Sum(nil))
+	if digest, blob := strings.CutPrefix(path.Clean(header.Name), "blobs/sha256/"); blob && header.Typeflag == tar.TypeReg && got != digest {
+		return file, fmt.Errorf("the archive is damaged: blob %.12s has the content of %.12s", digest, got)
 	}
-	return nil
+	if _, err := tar.NewReader(bytes.NewReader(head)).Next(); err == nil {
+		file.diffID = "sha256:" + got
+	} else if bytes.IndexAny(bytes.TrimSpace(head), "[{") == 0 {
+		file.json = head
+	}
+	return file, nil
 }
 
 // FullImageName is where pods look for an image of that name: "hello:1" is docker.io/library/hello:1.

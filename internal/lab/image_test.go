@@ -53,12 +53,14 @@ func blob(content string) string {
 // What archives with one image say of it.
 const (
 	ociSays    = `{"manifests": [{"annotations": {"org.opencontainers.image.ref.name": "hello:1"}}]}`
-	dockerSays = `[{"Config": "abc.json", "RepoTags": ["my-app:1"]}]`
+	dockerSays = `[{"Config": "abc.json", "RepoTags": ["my-app:1"], "Layers": ["abc/layer.tar"]}]`
 )
 
 func TestCheckImage(t *testing.T) {
 	oci := archive(t, "oci-layout", "{}", "index.json", ociSays, blob("layer"), "layer")
-	docker := archive(t, "manifest.json", dockerSays, "abc/layer.tar", strings.Repeat("x", 2000))
+	layer := string(archive(t, "hello", "world"))
+	config := `{"rootfs": {"diff_ids": ["sha256:` + filepath.Base(blob(layer)) + `"]}}`
+	docker := archive(t, "manifest.json", dockerSays, "abc.json", config, "abc/layer.tar", layer)
 	damaged := archive(t, "index.json", ociSays, blob("layer"), "lawyer")
 	nameless := strings.ReplaceAll(ociSays, "hello:1", "latest")
 	flipped := zipped(t, oci)
@@ -72,6 +74,10 @@ func TestCheckImage(t *testing.T) {
 		{"OCI with gzip", zipped(t, oci), ""},
 		{"OCI with ./", archive(t, "./index.json", ociSays, "./"+blob("x"), "x"), ""},
 		{"docker", docker, ""},
+		{"docker, with a compressed layer", archive(t, "manifest.json", dockerSays, "abc.json", config, "abc/layer.tar", string(zipped(t, []byte(layer)))), ""},
+		{"docker, with a layer that lies", bytes.Replace(docker, []byte("world"), []byte("would"), 1), "damaged: abc/layer.tar"},
+		{"docker, without its layer", archive(t, "manifest.json", dockerSays, "abc.json", config), "damaged: abc/layer.tar"},
+		{"docker, without its configuration", archive(t, "manifest.json", dockerSays, "abc/layer.tar", layer), "damaged: cannot read abc.json"},
 		{"with blanks of GNU tar", append(bytes.Clone(oci), make([]byte, 8192)...), ""},
 		{"docker, by ID", archive(t, "manifest.json", `[{"Config": "abc.json", "RepoTags": null}]`), "no image in it has a name"},
 		{"OCI with a tag only", archive(t, "index.json", nameless), "no image in it has a name"},
