@@ -25,9 +25,20 @@ func (u *Up) waitAPI(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return u.lab.late(ctx, "the API of lab "+u.lab.Name+" does not answer", poll(ctx, pollAPI, func() error {
-		return api.Get(ctx, "/readyz", nil)
-	}))
+	begun := time.Now()
+	var astray error
+	err = poll(ctx, pollAPI, func() error {
+		err := api.Get(ctx, "/readyz", nil)
+		if err == nil || time.Since(begun) <= patientWithNodes {
+			return err
+		}
+		status, _ := u.lab.Status(ctx) // without an answer it has no machines, and is asked again
+		if astray = status.tooManyAstray(u.lab.Nodes()); astray != nil {
+			return nil
+		}
+		return err
+	})
+	return cmp.Or(astray, u.lab.late(ctx, "the API of lab "+u.lab.Name+" does not answer", err))
 }
 
 // nodeList is the part of a NodeList (v1) that says whether nodes are Ready.
@@ -60,7 +71,8 @@ func (u *Up) waitNodes(ctx context.Context) error {
 		}
 		if err := missing(u.lab.Nodes(), list); err != nil {
 			if time.Since(begun) > patientWithNodes {
-				astray = u.lab.astray(ctx)
+				status, _ := u.lab.Status(ctx) // see waitAPI
+				astray = status.astray(u.lab.Nodes().Spec.Nodes, 0)
 			}
 			if astray != nil {
 				return nil
@@ -79,15 +91,24 @@ func (u *Up) waitNodes(ctx context.Context) error {
 // patientWithNodes is how long `up` waits for nodes before it asks whether one waits for an address.
 const patientWithNodes = 15 * time.Second
 
-// astray is the problem of the first node whose machine has another address, nil if there is none.
-func (l *Lab) astray(ctx context.Context) error {
-	status, _ := l.Status(ctx) // without an answer it has no machines, and is asked again
-	for _, m := range status.Machines {
-		if m.Agent != nil && m.Agent.Lost != "" {
-			return lost(m.Name, m.Agent)
+// astray is the problem of one of the nodes whose machines have other addresses, if they are more than can be spared.
+func (s Status) astray(nodes []cluster.Node, spared int) error {
+	var all []error
+	for _, n := range nodes {
+		if m, err := s.Machine(n.Name); err == nil && m.Agent != nil && m.Agent.Lost != "" {
+			all = append(all, lost(m.Name, m.Agent))
 		}
 	}
-	return nil
+	if len(all) <= spared {
+		return nil
+	}
+	return all[0]
+}
+
+// tooManyAstray is nil while the others have a quorum and a server: then the API is worth waiting for.
+func (s Status) tooManyAstray(spec *cluster.Spec) error {
+	voters, servers := spec.EtcdNodes(), spec.Servers()
+	return cmp.Or(s.astray(voters, cluster.MayLose(len(voters))), s.astray(servers, len(servers)-1))
 }
 
 // starting is nil when every kubelet is ready, but those of nodes that wait for their address. The API calls a

@@ -108,6 +108,22 @@ func TestStarting(t *testing.T) {
 	}
 }
 
+func TestTooManyAstray(t *testing.T) {
+	for _, c := range []struct {
+		servers int
+		moved   string
+		waits   bool
+	}{{3, "", true}, {3, "cp2 w1", true}, {3, "cp1 cp3", false}, {1, "w1", true}, {1, "cp1", false}} {
+		var status Status
+		for name := range strings.FieldsSeq(c.moved) {
+			status.Machines = append(status.Machines, MachineStatus{Name: name, Agent: &cluster.NodeStatus{Lost: "198.18.0.12"}})
+		}
+		if err := status.tooManyAstray(newSpec(t, c.servers, 1)); (err == nil) != c.waits {
+			t.Errorf("%+v: %v", c, err)
+		}
+	}
+}
+
 // onePod is an API whose node refuses so many first pods. There is one already.
 type onePod struct {
 	exists   bool
@@ -166,7 +182,7 @@ func TestPruneWaitsForLabs(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if err := l.writeState(); err != nil {
+	if err := os.WriteFile(l.dir+verbLock, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
 	held, err := lock(l.path("lab.lock"))
