@@ -162,6 +162,16 @@ func (d *Down) removeCgroups(ctx context.Context) error {
 	return nil
 }
 
+// hasTraces tells a lab, or what is left of one, from other people's files: theirs may be called poetry.lock or state.json.
+func (l *Lab) hasTraces() bool {
+	if info, err := os.Stat(l.dir + verbLock); err == nil && info.Mode().IsRegular() && info.Size() == 0 {
+		return true
+	}
+	_, state := os.Stat(l.path("state.json"))
+	_, spec := os.Stat(l.path("cluster.yaml"))
+	return state == nil && spec == nil
+}
+
 // removeFiles removes the lab's directory. state.json goes first, so that an
 // interrupted removal leaves no lab that looks whole.
 func (d *Down) removeFiles(context.Context) error {
@@ -219,15 +229,15 @@ func (s State) remove(k kubeconfig.File, name string) error {
 }
 
 // lastState is that of a lab whose files are gone. In a kubeconfig that it does not list the lab's name is that
-// of one elsewhere on the host (KUORUM_STATE). Where it is damaged the user's own is the best guess, and it has no port.
-func (l *Lab) lastState(own string) State {
+// of one elsewhere on the host (KUORUM_STATE). Where it is damaged it has the kubeconfigs that the caller guesses, and no port.
+func (l *Lab) lastState(guess ...string) State {
 	data, err := os.ReadFile(l.dir + lastState)
 	if errors.Is(err, fs.ErrNotExist) {
 		return State{}
 	}
 	var state State
 	if err != nil || json.Unmarshal(data, &state) != nil {
-		return State{Kubeconfigs: []string{own}}
+		return State{Kubeconfigs: guess}
 	}
 	return state
 }

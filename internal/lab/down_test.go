@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"kuorum/internal/cluster"
+	"kuorum/internal/host"
 	"kuorum/internal/kubeconfig"
 )
 
@@ -64,6 +65,11 @@ func TestDownCleansAllKubeconfigs(t *testing.T) {
 		"at once":                     func(Store, *Lab) error { return nil },
 		"after an interrupted one":    func(s Store, _ *Lab) error { return takeDown(t, s, newKubeconfig(t), 1) },
 		"with a damaged cluster.yaml": func(_ Store, l *Lab) error { return os.WriteFile(l.path("cluster.yaml"), []byte("{"), 0o644) },
+		"after an interrupted one and an up": func(s Store, l *Lab) error {
+			interrupted := takeDown(t, s, newKubeconfig(t), 1)
+			_, err := s.create(nil, l.Spec, l.State.Port+1, time.Now())
+			return errors.Join(interrupted, err)
+		},
 	} {
 		s, l := testLab(t)
 		other, own := newKubeconfig(t, l, l), newKubeconfig(t, l)
@@ -158,8 +164,10 @@ func TestDownSaysThatItIsDone(t *testing.T) {
 // TestOtherDirectoriesAreNoLabs: down removes what has a name, and KUORUM_STATE may be somebody's home.
 func TestOtherDirectoriesAreNoLabs(t *testing.T) {
 	s := Store{Root: t.TempDir()}
-	if err := errors.Join(os.MkdirAll(filepath.Join(s.labs(), "one", "monday"), 0o755), os.WriteFile(filepath.Join(s.labs(), "notes"), nil, 0o644)); err != nil {
-		t.Fatal(err)
+	for name, text := range map[string]string{"one/monday": "", "notes": "", "game/state.json": "{}", "poetry.lock": "[[package]]", ".lock": "", "a.removed": ""} {
+		if err := host.WriteFile(filepath.Join(s.labs(), name), []byte(text), 0o644); err != nil {
+			t.Fatal(err)
+		}
 	}
 	u := &Up{Store: s, Spec: newSpec(t, 1, 0)}
 	if err := errors.Join(u.take(s.lab("one")), u.Close()); err == nil || !strings.Contains(err.Error(), "is no lab") {

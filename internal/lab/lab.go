@@ -83,7 +83,7 @@ var ErrNoLab = errors.New("there is no such lab")
 func (s Store) Open(name string) (*Lab, error) {
 	l := s.lab(name)
 	data, err := os.ReadFile(l.path("state.json"))
-	if errors.Is(err, fs.ErrNotExist) {
+	if errors.Is(err, fs.ErrNotExist) || !isName(name) {
 		return nil, fmt.Errorf("cannot open lab %q: %w", name, ErrNoLab)
 	}
 	if err != nil {
@@ -114,16 +114,16 @@ func (s Store) Names() ([]string, error) {
 	}
 	var names []string
 	for _, e := range entries {
-		suffix := filepath.Ext(e.Name())
-		if suffix == verbLock || suffix == lastState {
-			names = append(names, strings.TrimSuffix(e.Name(), suffix))
-		} else if _, err := os.Stat(s.lab(e.Name()).path("state.json")); err == nil {
-			names = append(names, e.Name())
+		if name := strings.TrimSuffix(e.Name(), verbLock); isName(name) && s.lab(name).hasTraces() {
+			names = append(names, name)
 		}
 	}
 	slices.Sort(names)
 	return slices.Compact(names), nil
 }
+
+// isName is false for what a path would make another lab of, or the directory of all.
+func isName(name string) bool { return name != "" && !strings.ContainsAny(name, "./") }
 
 // The names of two files beside a lab's directory end so.
 const (
@@ -144,6 +144,9 @@ func (s Store) lab(name string) *Lab {
 func (s Store) create(external *pki.ExternalEtcd, spec *cluster.Spec, port int, now time.Time) (*Lab, error) {
 	l := s.lab(spec.Metadata.Name)
 	l.Spec, l.State = spec, State{Port: port, Created: now.UTC().Truncate(time.Second)}
+	if last := l.lastState(); last.Port != 0 { // a down has not come to its end: the next one does the rest
+		l.State.Kubeconfigs, l.State.FormerPorts = last.Kubeconfigs, append(last.FormerPorts, last.Port)
+	}
 	if err := os.RemoveAll(l.path("machines")); err != nil {
 		return nil, fmt.Errorf("cannot clear an interrupted lab: %w", err)
 	}
