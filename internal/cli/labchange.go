@@ -155,10 +155,11 @@ func (n *labAddition) join(ctx context.Context) error {
 		return err
 	}
 	if n.isNode() { // its member may vote: the disk is the cluster's
-		return &cluster.Problem{
-			What: n.node.Name + " is a node, and its join has not come to its end: its machine stays", Err: err, GoesOn: true,
-			Do: fmt.Sprintf("kuorum lab start %s    (it goes on by itself), or kuorum lab remove %s", n.node.Name, n.node.Name),
+		do := fmt.Sprintf("kuorum lab start %s    (it goes on by itself), or kuorum lab remove %s", n.node.Name, n.node.Name)
+		if n.node.Role.RunsPods() {
+			do += "\n      kuorum image import FILE...    (it has none of those that were imported)"
 		}
+		return &cluster.Problem{What: n.node.Name + " is a node, and its join has not come to its end: its machine stays", Err: err, GoesOn: true, Do: do}
 	}
 	undo, cancel := context.WithTimeout(context.WithoutCancel(ctx), 30*time.Second)
 	defer cancel()
