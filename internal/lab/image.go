@@ -137,7 +137,7 @@ func checkLayers(all map[string]archived) error {
 // archived is what is kept of a file in an archive.
 type archived struct {
 	json   []byte // its content, if it begins like that
-	diffID string // its digest, if it is a plain tar
+	diffID string // its digest, unless it is compressed, or a link
 }
 
 // readArchive reads in to its end, and returns its files by their names.
@@ -188,13 +188,16 @@ func (l *lastBlock) Read(p []byte) (int, error) {
 	return n, err
 }
 
+// What is compressed begins so (RFC 1952, RFC 8878).
+const gzipMagic, zstdMagic = "\x1f\x8b", "\x28\xb5\x2f\xfd"
+
 func uncompressed(f *os.File) (io.Reader, error) {
 	in := bufio.NewReaderSize(f, 1<<20)
-	magic, err := in.Peek(2)
+	magic, err := in.Peek(len(gzipMagic))
 	if err != nil {
 		return nil, errors.New("it is empty")
 	}
-	if magic[0] != 0x1f || magic[1] != 0x8b {
+	if string(magic) != gzipMagic {
 		return in, nil
 	}
 	z, err := gzip.NewReader(in)
@@ -219,9 +222,10 @@ func readEntry(header *tar.Header, content io.Reader) (file archived, err error)
 	if digest, blob := strings.CutPrefix(path.Clean(header.Name), "blobs/sha256/"); blob && header.Typeflag == tar.TypeReg && got != digest {
 		return file, fmt.Errorf("the archive is damaged: blob %.12s has the content of %.12s", digest, got)
 	}
-	if _, err := tar.NewReader(bytes.NewReader(head)).Next(); err == nil {
+	if header.Typeflag == tar.TypeReg && !bytes.HasPrefix(head, []byte(gzipMagic)) && !bytes.HasPrefix(head, []byte(zstdMagic)) {
 		file.diffID = "sha256:" + got
-	} else if bytes.IndexAny(bytes.TrimSpace(head), "[{") == 0 {
+	}
+	if bytes.IndexAny(bytes.TrimSpace(head), "[{") == 0 {
 		file.json = head
 	}
 	return file, nil

@@ -76,6 +76,7 @@ func TestCheckImage(t *testing.T) {
 		{"docker", docker, ""},
 		{"docker, with a compressed layer", archive(t, "manifest.json", dockerSays, "abc.json", config, "abc/layer.tar", string(zipped(t, []byte(layer)))), ""},
 		{"docker, with a layer that lies", bytes.Replace(docker, []byte("world"), []byte("would"), 1), "damaged: abc/layer.tar"},
+		{"docker, with an empty layer", archive(t, "manifest.json", dockerSays, "abc.json", config, "abc/layer.tar", ""), "damaged: abc/layer.tar"},
 		{"docker, without its layer", archive(t, "manifest.json", dockerSays, "abc.json", config), "damaged: abc/layer.tar"},
 		{"docker, without its configuration", archive(t, "manifest.json", dockerSays, "abc/layer.tar", layer), "damaged: cannot read abc.json"},
 		{"with blanks of GNU tar", append(bytes.Clone(oci), make([]byte, 8192)...), ""},
