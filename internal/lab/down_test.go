@@ -87,6 +87,17 @@ func TestDownCleansAllKubeconfigs(t *testing.T) {
 	}
 }
 
+func TestInterruptedDownOutlastsAFailedUp(t *testing.T) {
+	s, l := testLab(t)
+	u := &Up{Store: s, Spec: l.Spec}
+	if err := errors.Join(takeDown(t, s, newKubeconfig(t, l), 1), u.take(l), u.Close()); err != nil {
+		t.Fatal(err)
+	}
+	if names, err := s.Names(); err != nil || len(names) != 1 {
+		t.Errorf("nobody can try again: %v, %v", names, err)
+	}
+}
+
 func TestDownWithADamagedStateCleansTheUsersKubeconfig(t *testing.T) {
 	s, l := testLab(t)
 	own := newKubeconfig(t, l)

@@ -81,7 +81,9 @@ func (u *Up) Close() error {
 	}
 	var err error
 	l := u.Store.lab(u.Spec.Metadata.Name)
-	if _, missing := os.Stat(l.dir); errors.Is(missing, fs.ErrNotExist) {
+	_, made := os.Stat(l.dir)
+	_, removing := os.Stat(l.dir + lastState) // the next down finds that by the lock
+	if errors.Is(made, fs.ErrNotExist) && errors.Is(removing, fs.ErrNotExist) {
 		err = os.Remove(l.dir + verbLock)
 		_ = os.Remove(u.Store.labs()) // only when it is empty
 	}
