@@ -61,6 +61,9 @@ const ContainerdSocket = "/run/containerd/containerd.sock"
 // ContainerdTasks has an entry for each container that runs, and whose end containerd has not seen.
 const ContainerdTasks = "/run/containerd/io.containerd.runtime.v2.task/k8s.io"
 
+// BallastFile is on the disk where containerd writes down that a container has ended.
+const BallastFile = "/var/lib/containerd/kuorum-ballast"
+
 // SubnetFile is where flannel writes the node's own range of pod addresses.
 const SubnetFile = "/run/flannel/subnet.env"
 

@@ -28,6 +28,27 @@ func room(s syscall.Statfs_t) (free, size int64) {
 	return int64(s.Bavail) * s.Bsize, int64(s.Blocks) * s.Bsize //nolint:gosec // no disk has 2^63 bytes
 }
 
+// Allocate has a file take the blocks for its first size bytes, and writes none of them. It makes the file if need be.
+func Allocate(path string, size int64) error {
+	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE, 0o600)
+	if err != nil {
+		return notWritten(path, err)
+	}
+	if err := errors.Join(unix.Fallocate(int(f.Fd()), 0, 0, size), f.Close()); err != nil {
+		return notWritten(path, err)
+	}
+	return nil
+}
+
+// Allocated is for how many of its bytes a file has blocks, which a copy may have lost; 0 where there is no file to be seen.
+func Allocated(path string) int64 {
+	var s unix.Stat_t
+	if unix.Stat(path, &s) != nil {
+		return 0
+	}
+	return min(s.Size, s.Blocks*512)
+}
+
 // Existing is path, or the nearest directory above it that exists: what is
 // going to be made there will be on the same file system.
 func Existing(path string) string {

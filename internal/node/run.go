@@ -144,6 +144,7 @@ func (a *Agent) putAway(ctx context.Context) error {
 	if err := membership.Leave(component.EtcDir, component.VarDir); err != nil {
 		return err
 	}
+	_ = os.Remove(component.BallastFile) // not every node has one, and it is in nobody's way
 	if err := a.forgetNetwork(ctx); err != nil {
 		a.options.Log.Warn("something of the cluster's network stays on this machine until it starts again", "error", err)
 	}

@@ -284,7 +284,7 @@ func flip(t *testing.T, pattern, marker string) (found bool) {
 
 // TestFullDisk fills the disk of a follower, then that of the leader: the others
 // go on, nothing acknowledged is lost, the status names the disk, and when there
-// is room again the member comes back by itself. The third server boots on a full one.
+// is room again the member comes back by itself. That of the third server is filled by pods.
 func TestFullDisk(t *testing.T) {
 	afterShared(t)
 	l := ownLab(t, "disk", "--servers", "3")
@@ -294,7 +294,7 @@ func TestFullDisk(t *testing.T) {
 	for _, victim := range []string{next[leader], leader} {
 		t.Run(victim, func(t *testing.T) { l.fullDisk(t, victim) })
 	}
-	t.Run("boot", func(t *testing.T) { l.bootsOnFullDisk(t, next[next[leader]]) })
+	t.Run("pods", func(t *testing.T) { l.podsFillDisk(t, next[next[leader]]) })
 }
 
 func (l *lab) fullDisk(t *testing.T, victim string) {

@@ -10,12 +10,15 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
 	"time"
 
 	"golang.org/x/sys/unix" //nolint:depguard // the program must have no means to stop a file system
+
+	"kuorum/internal/pause"
 )
 
 // TestPowerCutTakesThePageCache: all servers lose their power at once, and with it what the kernel had not written yet. What
@@ -69,12 +72,9 @@ func (l *lab) waitedForNothing(t *testing.T, servers ...string) {
 	}
 }
 
-// bootsOnFullDisk: a pod has taken the last block of a server's disk, and somebody has tried the power switch. kubelet must run, and
-// set out to evict it. Whether that succeeds without a free block is up to containerd. The machine is left off.
-func (l *lab) bootsOnFullDisk(t *testing.T, machine string) {
-	l.kubectl(t, "run", "hog", "--image=registry.k8s.io/pause:3.10.2", "--override-type=strategic", `--overrides={"spec": {"nodeName": "`+machine+`",
-		"volumes": [{"name": "all", "emptyDir": {}}], "containers": [{"name": "hog", "volumeMounts": [{"name": "all", "mountPath": "/all"}]}]}}`)
-	l.kubectl(t, "wait", "--for=condition=Ready", "--timeout=1m", "pod/hog")
+// podsFillDisk: a pod takes the last block of a server's disk. The second time somebody tries the power switch. kubelet must evict
+// it, and the server be whole again. The machine is left off.
+func (l *lab) podsFillDisk(t *testing.T, machine string) {
 	l.run(t, "lab", "stop", "--power", machine)
 	d := disk{file: filepath.Join(tests.dir, "full"), dir: l.disk(machine, "var")}
 	onHost(t, "mkfs.ext4", "-q", "-m0", "-d", d.dir, d.file, "2G")
@@ -84,19 +84,76 @@ func (l *lab) bootsOnFullDisk(t *testing.T, machine string) {
 		d.unmount(t)
 		onHost(t, "rm", d.file)
 	})
-	onHost(t, "sh", "-ec", `rm -f "$0"/lib/kuorum/etcd/member/wal/*.tmp # etcd would, and so make room
-		sync -f "$0"
-		cd "$0"/lib/kubelet/pods/*/volumes/*empty-dir/all
-		fallocate -l $(($(df -B1 --output=avail . | tail -1) - 100000)) most
-		! dd if=/dev/zero of=rest bs=4k oflag=sync`, d.dir)
-	l.run(t, "lab", "start", "--wait=false", machine)
+	l.run(t, "lab", "start", machine)
+
+	volume := l.runHog(t, "hog", machine)
+	fillUp(t, volume)
+	sated := takeCrumbs(t, volume)
+	defer sated()
 	patiently(t, time.Minute, func() error {
-		if r := try(t, "-c", l.name, "kubectl", "events", "--for=pod/hog"); !strings.Contains(r.out, "Evicted") {
-			return fmt.Errorf("the pod is not evicted: %s%s", r.out, r.talk)
+		if l.on(t, machine, "sh", "-c", "grep -ls HOG= /proc/[0-9]*/environ || true") != "" {
+			return errors.New("the pod is not killed")
 		}
 		return nil
 	})
+	sated()
+	l.awaitRoom(t, machine)
+
+	l.run(t, "fault", "kill", machine+"/kubelet") // it would admit no pod for five minutes
+	volume = l.runHog(t, "boar", machine)
+	l.run(t, "lab", "stop", "--power", machine)
+	onHost(t, "sh", "-c", `rm -f "$0"/lib/kuorum/etcd/member/wal/*.tmp`, d.dir) // etcd would, and so make room
+	fillUp(t, volume)
+	l.run(t, "lab", "start", "--wait=false", machine)
+	l.awaitRoom(t, machine)
 	l.on(t, machine, "test", "-d", "/var/lib/cni/networks/kuorum") // no pod's network can be removed without
+}
+
+// runHog runs a pod on a machine, and returns where the host has its emptyDir.
+func (l *lab) runHog(t *testing.T, name, machine string) string {
+	t.Helper()
+	uid := l.kubectl(t, "run", name, "--image=registry.k8s.io/pause:3.10.2", "--env=HOG=1", "-o=jsonpath={.metadata.uid}", "--override-type=strategic",
+		`--overrides={"spec": {"nodeName": "`+machine+`", "volumes": [{"name": "all", "emptyDir": {}}],
+		"containers": [{"name": "`+name+`", "volumeMounts": [{"name": "all", "mountPath": "/all"}]}]}}`)
+	l.kubectl(t, "wait", "--for=condition=Ready", "--timeout=1m", "pod/"+name)
+	return l.disk(machine, "var/lib/kubelet/pods/"+uid+"/volumes/kubernetes.io~empty-dir/all")
+}
+
+// fillUp takes all blocks of a disk with files in dir.
+func fillUp(t *testing.T, dir string) {
+	t.Helper()
+	onHost(t, "sh", "-ec", `cd "$0"; sync -f .
+		! fallocate -l 2G most # ext4 leaves it what it has got
+		! dd if=/dev/zero of=rest bs=4k oflag=sync`, dir)
+}
+
+// takeCrumbs takes each block that gets free, as a pod does that goes on writing, until end is called.
+func takeCrumbs(t *testing.T, dir string) (end func()) {
+	t.Helper()
+	ctx, cancel := context.WithCancel(t.Context())
+	var writing sync.WaitGroup
+	writing.Go(func() {
+		for ctx.Err() == nil {
+			f, err := os.OpenFile(filepath.Join(dir, "rest"), os.O_WRONLY|os.O_APPEND, 0)
+			if err != nil {
+				return // it is evicted
+			}
+			if _, err := f.Write(make([]byte, 4096)); errors.Join(err, f.Close()) != nil {
+				pause.For(ctx, time.Millisecond)
+			}
+		}
+	})
+	return func() { cancel(); writing.Wait() }
+}
+
+func (l *lab) awaitRoom(t *testing.T, machine string) {
+	t.Helper()
+	patiently(t, 90*time.Second, func() error {
+		if etcd, causes := l.etcd(t).State, l.status(t).causes(); etcd != "healthy" || slices.Contains(causes, "disk-full "+machine) {
+			return fmt.Errorf("etcd is %s, and the status has %q", etcd, causes)
+		}
+		return nil
+	})
 }
 
 // disk is an ext4 in a file.
