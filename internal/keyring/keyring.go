@@ -70,7 +70,7 @@ func walk(dir string, see func(name string, data []byte)) error {
 
 // walkLinked is filepath.WalkDir for those who keep their keys on another disk: dir may be a symbolic link, and so may its pki.
 func walkLinked(dir string, visit fs.WalkDirFunc) error {
-	return filepath.WalkDir(dir+"/", func(path string, entry fs.DirEntry, err error) error {
+	return filepath.WalkDir(filepath.Clean(dir)+"/", func(path string, entry fs.DirEntry, err error) error {
 		if err == nil && entry.Type() == fs.ModeSymlink && path == filepath.Join(dir, "pki") {
 			return filepath.WalkDir(path+"/", visit)
 		}
