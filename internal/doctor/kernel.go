@@ -5,8 +5,8 @@ import (
 	"io/fs"
 )
 
-// VXLAN judges whether the kernel can make such links; err is what trying said.
-func VXLAN(err error) Check {
+// vxlan judges whether the kernel can make such links; err is what trying said.
+func vxlan(err error) Check {
 	c := Check{Name: "vxlan", State: StateOK, Measured: "a link can be made", Why: "flannel carries packets between the pods of different machines in it (spec.network.backend)"}
 	if errors.Is(err, fs.ErrPermission) {
 		return c.unmeasured(err, "")

@@ -20,7 +20,7 @@ type wiring struct {
 }
 
 // FitsNetwork is nil if this machine, at that address of its own, can run pods in a cluster's network. What does not fit is a
-// *cluster.Problem with ExitRefused that names the field of cluster.yaml; what its kernel lacks is Backend's. Nothing is changed.
+// *cluster.Problem with ExitRefused that names the field of cluster.yaml, or the problem that Backend finds. Nothing is changed.
 func FitsNetwork(n cluster.Network, address string) error {
 	w, err := lookAtWiring(n, address)
 	if err != nil {
@@ -34,7 +34,7 @@ func Backend(n cluster.Network) []Check {
 	if n.Backend != cluster.BackendVXLAN {
 		return nil
 	}
-	return []Check{VXLAN(host.TryVXLAN())}
+	return []Check{vxlan(host.TryVXLAN())}
 }
 
 func lookAtWiring(n cluster.Network, address string) (w wiring, err error) {

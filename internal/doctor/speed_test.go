@@ -84,9 +84,9 @@ func TestJudgements(t *testing.T) {
 		{"a clock that nobody keeps", Clock(host.Clock{}, nil), StateWarning, "NTP"},
 		{"a clock that is not told", Clock(host.Clock{}, broken), StateFailed, "broken"},
 
-		{"VXLAN", VXLAN(nil), StateOK, ""},
-		{"no VXLAN", VXLAN(syscall.EOPNOTSUPP), StateFailed, "modprobe vxlan"},
-		{"VXLAN without rights", VXLAN(syscall.EPERM), StateSkipped, "needs root"},
+		{"VXLAN", vxlan(nil), StateOK, ""},
+		{"no VXLAN", vxlan(syscall.EOPNOTSUPP), StateFailed, "modprobe vxlan"},
+		{"VXLAN without rights", vxlan(syscall.EPERM), StateSkipped, "needs root"},
 		{"rules for local traffic", LocalTraffic(nil), StateOK, ""},
 		{"no such rules", LocalTraffic(broken), StateWarning, "modprobe -a nft_dup_ipv4 nft_hash"},
 		{"such rules without rights", LocalTraffic(syscall.EPERM), StateSkipped, "needs root"},
