@@ -56,13 +56,27 @@ func notWritten(path string, err error) error {
 
 // EnsureFile is WriteFile unless the file is as it should be: that takes no room on a full disk.
 func EnsureFile(path string, data []byte, mode fs.FileMode) error {
-	info, err := os.Lstat(path)
-	if err == nil && info.Mode() == mode {
-		if have, err := os.ReadFile(path); err == nil && bytes.Equal(have, data) {
-			return nil
-		}
+	if FileIs(path, data, mode) {
+		return nil
 	}
 	return WriteFile(path, data, mode)
+}
+
+// FileIs tells whether path can be read, and has that content and mode.
+func FileIs(path string, data []byte, mode fs.FileMode) bool {
+	if info, err := os.Lstat(path); err != nil || info.Mode() != mode {
+		return false
+	}
+	have, err := os.ReadFile(path)
+	return err == nil && bytes.Equal(have, data)
+}
+
+// RenameFile renames within one directory, so that a machine that loses its power later has the new name.
+func RenameFile(from, to string) error {
+	if err := os.Rename(from, to); err != nil {
+		return notWritten(to, err)
+	}
+	return syncDir(filepath.Dir(to))
 }
 
 // RemoveFile removes path so that a machine that loses its power later does not have it again. One that is

@@ -30,7 +30,7 @@ func Keys(dir string) (*pki.Set, error) {
 func readAll(root string) (map[string][]byte, error) {
 	files := map[string][]byte{}
 	err := walkLinked(root, func(path string, entry fs.DirEntry, err error) error {
-		if err != nil || entry.IsDir() {
+		if err != nil || entry.IsDir() || strings.HasSuffix(path, staged) {
 			return err
 		}
 		data, err := os.ReadFile(path)

@@ -210,13 +210,19 @@ func TestServerThatJoinsMeanwhile(t *testing.T) {
 // errPower is a power cut.
 var errPower = errors.New("the power is cut")
 
-// cutAfter writes n files and then no more.
-func cutAfter(n int) writeFunc {
-	return func(path string, data []byte, mode fs.FileMode) error {
+// cutAfter takes n steps and then no more.
+func cutAfter(n int) disk {
+	step := func(do func() error) error {
 		if n--; n < 0 {
 			return errPower
 		}
-		return host.WriteFile(path, data, mode)
+		return do()
+	}
+	return disk{
+		put: func(path string, data []byte, mode fs.FileMode) error {
+			return step(func() error { return host.EnsureFile(path, data, mode) })
+		},
+		rename: func(from, to string) error { return step(func() error { return host.RenameFile(from, to) }) },
 	}
 }
 
@@ -242,7 +248,7 @@ func TestPowerCutAtEachFile(t *testing.T) {
 			}
 		}
 		if cuts < 3 {
-			t.Errorf("%s writes %d files", phase, cuts)
+			t.Errorf("%s takes %d steps", phase, cuts)
 		}
 	}
 	w.finish(t)
@@ -309,7 +315,7 @@ func (w *world) cutInside(t *testing.T, phase Phase, cut int) bool {
 	written, err := Finish(dir)
 	must(t, err)
 	if cut > 0 && len(written) != len(files) {
-		t.Errorf("%s, cut after %d files: it completes %d of %d", phase, cut, len(written), len(files))
+		t.Errorf("%s, cut after %d steps: it completes %d of %d", phase, cut, len(written), len(files))
 	}
 	now, err := Files(dir)
 	must(t, err)
@@ -324,20 +330,20 @@ func (w *world) cutInside(t *testing.T, phase Phase, cut int) bool {
 		want = 0
 	}
 	if changes != want {
-		t.Errorf("%s, cut after %d files: %d of %d are new", phase, cut, changes, want)
+		t.Errorf("%s, cut after %d steps: %d of %d are new", phase, cut, changes, want)
 	}
 	if _, err := os.Stat(filepath.Join(dir, pendingFile)); !errors.Is(err, fs.ErrNotExist) {
-		t.Errorf("%s, cut after %d files: keys are left in %s: %v", phase, cut, pendingFile, err)
+		t.Errorf("%s, cut after %d steps: keys are left in %s: %v", phase, cut, pendingFile, err)
 	}
 	// Next, another node is moved, or this one again: to forget also clears what
 	// was put aside.
 	again := cut == 0 || phase == PhaseForget
 	if now, waiting := w.survey(t).Next(w.spec.Spec.Nodes); now != phase || (waiting[0].Name == "cp1") != again {
-		t.Errorf("%s, cut after %d files: next is %s of %s", phase, cut, now, waiting[0].Name)
+		t.Errorf("%s, cut after %d steps: next is %s of %s", phase, cut, now, waiting[0].Name)
 	}
 	must(t, Change(dir, w.spec, w.node("cp1"), Order{Phase: phase})) // is repeated
 	if now, waiting := w.survey(t).Next(w.spec.Spec.Nodes); now != phase || waiting[0].Name != "cp2" {
-		t.Errorf("%s, cut after %d files and repeated: next is %s of %s", phase, cut, now, waiting[0].Name)
+		t.Errorf("%s, cut after %d steps and repeated: next is %s of %s", phase, cut, now, waiting[0].Name)
 	}
 	return true
 }

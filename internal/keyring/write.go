@@ -22,15 +22,25 @@ type pending struct {
 	Mode fs.FileMode `json:"mode"`
 }
 
-type writeFunc func(path string, data []byte, mode fs.FileMode) error
+// staged ends the name of a file that waits beside the one it is to replace.
+const staged = ".staged"
+
+// disk is the two steps of which a Write is made. Each is durable when it returns; only put needs room.
+type disk struct {
+	put    func(path string, data []byte, mode fs.FileMode) error
+	rename func(from, to string) error
+}
+
+func realDisk() disk { return disk{put: host.EnsureFile, rename: host.RenameFile} }
 
 // Write replaces files below dir as one: a certificate and its key, or an
 // authority and all that it has signed. They are written down together first; a
 // machine that loses its power after that has them once Finish has run. Until
-// Write returns a reader may see some new and some old. It fails while an earlier one is not finished.
-func Write(dir string, files []pki.File) error { return write(dir, files, host.WriteFile) }
+// Write returns a reader may see some new and some old. A full disk leaves all of them old.
+// It fails while an earlier one is not finished.
+func Write(dir string, files []pki.File) error { return write(dir, files, realDisk()) }
 
-func write(dir string, files []pki.File, put writeFunc) error {
+func write(dir string, files []pki.File, d disk) error {
 	if len(files) == 0 {
 		return nil
 	}
@@ -45,10 +55,10 @@ func write(dir string, files []pki.File, put writeFunc) error {
 	if err != nil {
 		return fmt.Errorf("cannot write the node's certificates: %w", err)
 	}
-	if err := put(filepath.Join(dir, pendingFile), data, 0o600); err != nil {
+	if err := d.put(filepath.Join(dir, pendingFile), data, 0o600); err != nil {
 		return err
 	}
-	_, err = finish(dir, put)
+	_, err = finish(dir, d)
 	return err
 }
 
@@ -58,11 +68,11 @@ func write(dir string, files []pki.File, put writeFunc) error {
 // read them again.
 func Finish(dir string) ([]string, error) {
 	_ = os.RemoveAll(filepath.Join(dir, forgottenDir)) // it is in nobody's way, and the next call tries again
-	return finish(dir, host.WriteFile)
+	return finish(dir, realDisk())
 }
 
 // finish returns the paths of all files that were pending, once they are written.
-func finish(dir string, put writeFunc) ([]string, error) {
+func finish(dir string, d disk) ([]string, error) {
 	path := filepath.Join(dir, pendingFile)
 	data, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -80,18 +90,35 @@ func finish(dir string, put writeFunc) ([]string, error) {
 		if !filepath.IsLocal(f.Path) {
 			return nil, fmt.Errorf("cannot read %s: %q is no path below %s", path, f.Path, dir)
 		}
-		if err := put(filepath.Join(dir, f.Path), f.Data, f.Mode); err != nil {
-			return nil, err
-		}
 		paths = append(paths, f.Path)
 	}
-	// A removal may be forgotten in a power cut, and the keys would be put back
-	// over later ones: an empty list is not forgotten.
-	if err := put(path, []byte("[]\n"), 0o600); err != nil {
+	if err := d.replace(dir, all); err != nil {
 		return nil, err
 	}
-	if err := os.Remove(path); err != nil {
+	if err := host.RemoveFile(path); err != nil { // for good, or these keys would be put back over later ones
 		return paths, fmt.Errorf("cannot complete the node's certificates: %w", err)
 	}
 	return paths, nil
+}
+
+// replace renames no file before all have found room: with a key that is not its certificate's no agent would start,
+// and so no kubelet, which makes room. To go on after the first rename takes none.
+func (d disk) replace(dir string, all []pending) error {
+	var outdated []string
+	for _, f := range all {
+		path := filepath.Join(dir, f.Path)
+		if host.FileIs(path, f.Data, f.Mode) {
+			continue
+		}
+		if err := d.put(path+staged, f.Data, f.Mode); err != nil {
+			return err
+		}
+		outdated = append(outdated, path)
+	}
+	for _, path := range outdated {
+		if err := d.rename(path+staged, path); err != nil {
+			return err
+		}
+	}
+	return nil
 }

@@ -1,10 +1,13 @@
 package keyring
 
 import (
+	"io/fs"
 	"os"
 	"path/filepath"
+	"syscall"
 	"testing"
 
+	"kuorum/internal/host"
 	"kuorum/internal/pki"
 )
 
@@ -36,5 +39,30 @@ func TestFilesBehindLinks(t *testing.T) {
 	}
 	if keys, err := readAll(filepath.Join(dir, "pki")); err != nil || string(keys["b.key"]) != "b" {
 		t.Errorf("the keys are %q: %v", keys, err)
+	}
+}
+
+// TestFullDiskKeepsPairs: wherever a Write is stopped, a node that starts with no room finds the key of its certificate.
+func TestFullDiskKeepsPairs(t *testing.T) {
+	pair := func(age string) []pki.File {
+		return []pki.File{{Path: "a.key", Data: []byte(age), Mode: 0o600}, {Path: "a.crt", Data: []byte(age), Mode: 0o644}}
+	}
+	full := realDisk()
+	full.put = func(path string, data []byte, mode fs.FileMode) error {
+		if host.FileIs(path, data, mode) {
+			return nil
+		}
+		return syscall.ENOSPC
+	}
+	for steps, want := range []string{"old", "old", "old", "new", "new", "new"} {
+		dir := t.TempDir()
+		must(t, Write(dir, pair("old")))
+		stopped := write(dir, pair("new"), cutAfter(steps))
+		_, unfinished := finish(dir, full)
+		files, err := readAll(dir)
+		must(t, err)
+		if delete(files, pendingFile); len(files) != 2 || string(files["a.key"]) != want || string(files["a.crt"]) != want {
+			t.Errorf("after %d steps (%v; then %v) the files are %q, want both %s", steps, stopped, unfinished, files, want)
+		}
 	}
 }
