@@ -156,7 +156,7 @@ func Adopt(pid int, startTime uint64) (*Process, error) {
 // pidfd.
 func take(pid int, startTime uint64) (int, stat, error) {
 	pidfd, err := unix.PidfdOpen(pid, 0)
-	if errors.Is(err, unix.ESRCH) || errors.Is(err, unix.EINVAL) {
+	if errors.Is(err, unix.ESRCH) || errors.Is(err, unix.EINVAL) || errors.Is(err, unix.ENOENT) { // the latter two: a thread has the number
 		return -1, stat{}, ErrGone
 	}
 	if err != nil {

@@ -108,3 +108,17 @@ func TestFindChild(t *testing.T) {
 		t.Errorf("found below another parent: %v", err)
 	}
 }
+
+// TestAdoptRefusesAThread: the number of a process that has ended may be given to one. Kernels differ in how they say so.
+func TestAdoptRefusesAThread(t *testing.T) {
+	threads, err := os.ReadDir("/proc/self/task")
+	if err != nil || len(threads) < 2 {
+		t.Fatalf("%d threads: %v", len(threads), err)
+	}
+	for _, thread := range threads {
+		id, _ := strconv.Atoi(thread.Name())
+		if _, err := Adopt(id, 1); !errors.Is(err, ErrGone) {
+			t.Errorf("thread %d: %v", id, err)
+		}
+	}
+}
