@@ -65,6 +65,15 @@ type IPv6 struct {
 // ConnectsPods see Spec.ConnectsPods.
 func (n Network) ConnectsPods() bool { return n.Backend != backendNone }
 
+// IPv6Beside is the address on whose link the node at that address must have its own of IPv6: flannel takes both of one link.
+// It is empty where any link will do.
+func (n Network) IPv6Beside(address string) string {
+	if !n.ConnectsPods() {
+		return ""
+	}
+	return address
+}
+
 // DualStack tells whether pods and Services have addresses of both families.
 func (n Network) DualStack() bool { return n.IPv6 != IPv6{} }
 

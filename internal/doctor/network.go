@@ -51,7 +51,7 @@ func lookAtWiring(n cluster.Network, address string) (w wiring, err error) {
 	}
 	w.mtu = link.MTU
 	if nodes, none := netip.ParsePrefix(n.IPv6.Nodes); none == nil {
-		second, err := host.AddressIn(nodes)
+		second, err := host.AddressIn(nodes, n.IPv6Beside(address))
 		if err != nil {
 			return w, err
 		}
@@ -64,9 +64,9 @@ func lookAtWiring(n cluster.Network, address string) (w wiring, err error) {
 func (w wiring) fits(n cluster.Network) error {
 	if n.DualStack() && !w.ipv6 {
 		return &cluster.Problem{
-			What: "this machine has no address in " + n.IPv6.Nodes,
+			What: "this machine has no address in " + n.IPv6.Nodes + " on " + w.link,
 			Why:  "pods of this cluster have IPv6, which its nodes carry between their own addresses in spec.network.ipv6.nodes",
-			Do:   "give this machine one, then join again", Exit: cluster.ExitRefused,
+			Do:   "give that link one, then join again", Exit: cluster.ExitRefused,
 		}
 	}
 	ranges := map[string]string{"services": n.Services, "ipv6.services": n.IPv6.Services}

@@ -40,10 +40,7 @@ func AddAddress(link string, address netip.Addr) error {
 
 // DropAddresses is RemoveAddress for whichever links have them. Those with a network are the machine's own: they stay, which is no error.
 func DropAddresses(addresses []netip.Addr) error {
-	list, err := netlink.AddrList(nil, netlink.FAMILY_ALL)
-	for tries := 1; errors.Is(err, netlink.ErrDumpInterrupted) && tries < 5; tries++ { // as pods come and go
-		list, err = netlink.AddrList(nil, netlink.FAMILY_ALL)
-	}
+	list, err := listAddresses()
 	for _, entry := range list {
 		if p, _ := netip.ParsePrefix(entry.IPNet.String()); p.IsSingleIP() && slices.Contains(addresses, p.Addr()) {
 			link := &netlink.Device{LinkAttrs: netlink.LinkAttrs{Index: entry.LinkIndex}}

@@ -167,13 +167,35 @@ func Addresses() ([]netip.Addr, error) {
 	return slices.Compact(all), nil
 }
 
+// dump lists again when the kernel says that the list changed while it was read, as it does when pods come and go.
+func dump[T any](list func() ([]T, error)) ([]T, error) {
+	for tries := 1; ; tries++ {
+		if all, err := list(); !errors.Is(err, netlink.ErrDumpInterrupted) || tries == 10 {
+			return all, err
+		}
+	}
+}
+
+func listAddresses() ([]netlink.Addr, error) {
+	return dump(func() ([]netlink.Addr, error) { return netlink.AddrList(nil, netlink.FAMILY_ALL) })
+}
+
+func listRoutes() ([]netlink.Route, error) {
+	return dump(func() ([]netlink.Route, error) { return netlink.RouteList(nil, netlink.FAMILY_ALL) })
+}
+
 // AddressIn finds the address that this machine has in a network of IPv6, the lowest of several. Those that the
-// kernel has made up for a while, or that may be another machine's, do not count. The zero Addr is for none.
-func AddressIn(network netip.Prefix) (netip.Addr, error) {
+// kernel has made up for a while, or that may be another machine's, do not count; nor those of other links than that
+// with the address beside, if one has it. The zero Addr is for none.
+func AddressIn(network netip.Prefix, beside string) (netip.Addr, error) {
 	const passing = unix.IFA_F_TEMPORARY | unix.IFA_F_DEPRECATED | unix.IFA_F_TENTATIVE | unix.IFA_F_DADFAILED
-	list, err := netlink.AddrList(nil, netlink.FAMILY_V6)
+	list, err := listAddresses()
 	if err != nil {
 		return netip.Addr{}, fmt.Errorf("cannot list this machine's addresses: %w", err)
+	}
+	if i := slices.IndexFunc(list, func(entry netlink.Addr) bool { return entry.IP.String() == beside }); i >= 0 {
+		link := list[i].LinkIndex
+		list = slices.DeleteFunc(list, func(entry netlink.Addr) bool { return entry.LinkIndex != link })
 	}
 	var found netip.Addr
 	for _, entry := range list {
@@ -196,7 +218,7 @@ func remove(link netlink.Link) error {
 
 // RemoveLinks removes the links of this network namespace whose names begin with that.
 func RemoveLinks(beginning string) error {
-	links, err := netlink.LinkList()
+	links, err := dump(netlink.LinkList)
 	if err != nil {
 		return fmt.Errorf("cannot list links: %w", err)
 	}
@@ -218,7 +240,7 @@ type Route struct {
 
 // Routes lists those of this network namespace, of both families.
 func Routes() ([]Route, error) {
-	routes, err := netlink.RouteList(nil, netlink.FAMILY_ALL)
+	routes, err := listRoutes()
 	if err != nil {
 		return nil, fmt.Errorf("cannot list routes: %w", err)
 	}
@@ -249,7 +271,7 @@ func Within(part, network netip.Prefix) bool {
 
 // RemoveRoutes removes the routes of this network namespace into a network, or a part of it.
 func RemoveRoutes(into netip.Prefix) error {
-	routes, err := netlink.RouteList(nil, netlink.FAMILY_ALL)
+	routes, err := listRoutes()
 	if err != nil {
 		return fmt.Errorf("cannot list routes: %w", err)
 	}

@@ -56,3 +56,35 @@ func TestRemoveWhatHasGone(t *testing.T) {
 		t.Error(err)
 	}
 }
+
+// TestAddressOfTheSameLink: flannel does not start with addresses of two links.
+func TestAddressOfTheSameLink(t *testing.T) {
+	if err := elsewhere(NetworkNamespace, func() error {
+		err := netlink.LinkAdd(&netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: "here"}, PeerName: "there"})
+		for address, link := range map[string]string{"2001:2::2/128": "lo", "2001:2::5/64": "here", "198.18.0.5/24": "here", "198.18.1.5/24": "there"} {
+			err = errors.Join(err, configure(link, netip.MustParsePrefix(address)))
+		}
+		for beside, want := range map[string]string{"198.18.0.5": "2001:2::5", "198.18.1.5": "invalid IP", "": "2001:2::2"} {
+			if got, err := AddressIn(netip.MustParsePrefix("2001:2::/48"), beside); err != nil || got.String() != want {
+				t.Errorf("beside %q: %s, want %s: %v", beside, got, want, err)
+			}
+		}
+		return err
+	}); err != nil {
+		t.Error(err)
+	}
+}
+
+func TestInterruptedDump(t *testing.T) {
+	for interruptions, want := range map[int]error{3: nil, 1000: netlink.ErrDumpInterrupted} {
+		_, err := dump(func() ([]netlink.Link, error) {
+			if interruptions--; interruptions >= 0 {
+				return nil, netlink.ErrDumpInterrupted
+			}
+			return nil, nil
+		})
+		if !errors.Is(err, want) {
+			t.Errorf("got %v, want %v", err, want)
+		}
+	}
+}

@@ -182,7 +182,7 @@ func checkIPv6() error {
 		return err
 	}
 	for network, want := range map[string]string{"2001:2:7::/64": "2001:2:7::1", "2001:2:8::/64": "invalid IP"} {
-		if got, err := AddressIn(netip.MustParsePrefix(network)); err != nil || got.String() != want {
+		if got, err := AddressIn(netip.MustParsePrefix(network), ""); err != nil || got.String() != want {
 			return fmt.Errorf("the address in %s is %s, want %s: %w", network, got, want, err)
 		}
 	}

@@ -154,7 +154,7 @@ func newMachine(options Options, disk membership.Disk) (component.Machine, error
 	if err != nil {
 		return component.Machine{}, err
 	}
-	second, err := secondAddress(disk.Spec, node.Role)
+	second, err := secondAddress(disk.Spec, node)
 	if err != nil {
 		return component.Machine{}, err
 	}

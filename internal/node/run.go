@@ -308,15 +308,15 @@ func (p place) same(other place) bool {
 
 // secondAddress is this machine's own in the nodes' network of IPv6. It is empty where the cluster has none, and while
 // the machine has none.
-func secondAddress(spec *cluster.Spec, role cluster.Role) (string, error) {
-	if !role.RunsPods() || !spec.Spec.Network.DualStack() {
+func secondAddress(spec *cluster.Spec, n cluster.Node) (string, error) {
+	if !n.Role.RunsPods() || !spec.Spec.Network.DualStack() {
 		return "", nil
 	}
 	network, err := netip.ParsePrefix(spec.Spec.Network.IPv6.Nodes)
 	if err != nil {
 		return "", fmt.Errorf("cannot read the nodes' network of IPv6: %w", err)
 	}
-	own, err := host.AddressIn(network)
+	own, err := host.AddressIn(network, spec.Spec.Network.IPv6Beside(n.Address))
 	if err != nil || !own.IsValid() {
 		return "", err
 	}
@@ -340,7 +340,7 @@ func (a *Agent) watchPlace(ctx context.Context) {
 			continue
 		}
 		now := findPlace(a.machine.Spec, a.machine.Node.Address, have)
-		second, err := secondAddress(a.machine.Spec, a.machine.Node.Role)
+		second, err := secondAddress(a.machine.Spec, a.machine.Node)
 		link := linkOf(a.machine.Node)
 		switch {
 		case err == nil && second != "" && second != a.machine.IPv6:
