@@ -258,3 +258,11 @@ func TestElectionsAreUpstreams(t *testing.T) {
 		t.Errorf("%d elections were taken, %d refused", taken, refused)
 	}
 }
+
+func TestVirtualIPSparesTheNameServer(t *testing.T) {
+	s := &Spec{}
+	s.Spec.Network.Nodes, s.Spec.DNS.Upstream = "192.168.1.0/24", []string{"192.168.1.254"}
+	if s.Default(); s.Spec.Endpoint.Address != "192.168.1.253" {
+		t.Errorf("it is %s", s.Spec.Endpoint.Address)
+	}
+}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"net"
 	"net/netip"
+	"net/url"
 	"strconv"
 	"time"
 
@@ -130,6 +131,9 @@ func (b *Body) lastFree() string {
 		return ""
 	}
 	used := b.addresses()
+	for _, other := range b.foreign() {
+		used[other.address] = true
+	}
 	for host := uint32(size(network) - 2); host >= lowestHost; host-- {
 		if a := hostAddr(network, host); !used[a] {
 			return a.String()
@@ -153,6 +157,43 @@ func (b *Body) addresses() map[netip.Addr]bool {
 		used[a] = true
 	}
 	return used
+}
+
+// foreignHost is a machine that the cluster needs, and the field that names it.
+type foreignHost struct {
+	path    string
+	address netip.Addr // zero where the field has a name, or nonsense
+}
+
+// foreign are name servers, of which a router at the network's last address is a common one, and foreignEtcd.
+func (b *Body) foreign() []foreignHost {
+	hosts := b.foreignEtcd()
+	for i, text := range b.DNS.Upstream {
+		a, _ := netip.ParseAddr(text)
+		hosts = append(hosts, foreignHost{item("spec.dns.upstream", i), a.Unmap()})
+	}
+	return hosts
+}
+
+// foreignEtcd are the members of an etcd that somebody else runs.
+func (b *Body) foreignEtcd() []foreignHost {
+	var hosts []foreignHost
+	for i, text := range b.Etcd.External.Endpoints {
+		if u, err := url.Parse(text); err == nil {
+			a, _ := netip.ParseAddr(u.Hostname())
+			hosts = append(hosts, foreignHost{item("spec.etcd.external.endpoints", i), a.Unmap()})
+		}
+	}
+	return hosts
+}
+
+// spares checks that no node will announce the address of one of these hosts for s.
+func (v *validator) spares(path string, s span, hosts []foreignHost) {
+	for _, h := range hosts {
+		if h.address.Is4() && s.contains(h.address) {
+			v.clash([]string{path, h.path}, "%s is another machine's (%s): choose one that is nobody's own", h.address, h.path)
+		}
+	}
 }
 
 func (v *validator) endpoint() {
@@ -212,6 +253,7 @@ func (v *validator) virtualIP(e Endpoint) {
 		v.clash([]string{path, "spec.network.nodes"}, "%s %s", address, wrong)
 		return
 	}
+	v.spares(path, span{address, address}, v.spec.Spec.foreign())
 	for i, n := range v.spec.Spec.Nodes {
 		if n.Address == address.String() {
 			v.clash([]string{path, item(nodesPath, i) + ".address"}, "%s is the address of %s: the virtual IP is nobody's own", address, n.Name)

@@ -3,7 +3,6 @@ package cluster
 import (
 	"fmt"
 	"net/netip"
-	"net/url"
 	"strings"
 	"time"
 )
@@ -156,10 +155,8 @@ func (v *validator) network() {
 	if n.DualStack() {
 		v.ipv6(n)
 	}
-	for i, text := range v.spec.Spec.Etcd.External.Endpoints {
-		if u, err := url.Parse(text); err == nil {
-			v.outside(item("spec.etcd.external.endpoints", i), u.Hostname())
-		}
+	for _, member := range v.spec.Spec.foreignEtcd() {
+		v.outside(member.path, member.address.String())
 	}
 }
 
@@ -335,6 +332,7 @@ func (v *validator) free(path string, s span, network netip.Prefix) {
 			v.clash([]string{path, item(nodesPath, i) + ".address"}, "%s is the address of %s: Services get those that are nobody's own", a, n.Name)
 		}
 	}
+	v.spares(path, s, v.spec.Spec.foreignEtcd()) // a name server may be a Service
 	if a, err := netip.ParseAddr(v.spec.EndpointHost()); err == nil && s.contains(a) {
 		v.clash([]string{path, endpointPath + ".address"}, "%s is the address of the API", a)
 	}
