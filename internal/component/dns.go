@@ -89,7 +89,8 @@ const besideThis = "# CoreDNS imports the files beside this one: *.server and *.
 // Corefile configures a CoreDNS that answers at one address, and tells at another how it is.
 // What the cluster adds comes before the upstream servers, so that it can name others for some
 // domains. Names of the cluster are not kept, as with kubeadm: a Service that is new would be unknown for half a minute.
-// Upstream servers are asked in their order, as by the C library: the first may know names that the next denies.
+// Upstream servers are asked in their order, as by the C library: the first may know names that the next denies, and one
+// that fails or refuses is passed over. Each question to them holds a socket for up to seconds: their number is kubeadm's.
 func Corefile(m Machine, address, health string) []byte {
 	dns := m.Spec.Spec.DNS
 	upstream := cmp.Or(strings.Join(dns.Upstream, " "), strings.Join(m.Nameservers, " "), ResolvConf)
@@ -109,6 +110,8 @@ func Corefile(m Machine, address, health string) []byte {
     import %s
     forward . %s {
         policy sequential
+        failover SERVFAIL REFUSED
+        max_concurrent 1000
     }
     cache 30 {
         disable success %s

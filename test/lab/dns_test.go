@@ -61,7 +61,7 @@ func TestOwnZones(t *testing.T) {
 }
 
 // TestOtherNameservers: pods find names of elsewhere as their machine does, also when that has come to another network,
-// and when the machine has the cluster's DNS among its own servers. Its next server knows none of the office's names.
+// and when the machine has the cluster's DNS among its own servers. Of the others the first refuses, and the last knows none of the office's names.
 func TestOtherNameservers(t *testing.T) {
 	l := threeServers(t)
 	deployHello(t, l)
@@ -77,9 +77,10 @@ func TestOtherNameservers(t *testing.T) {
 		printf 'office.test {\n bind 127.0.0.9\n hosts {\n %s www.office.test\n }\n}\n' "$0" >Corefile
 		for n in $(seq 12); do sed -i "s/ www/ $n.office.test www/" Corefile; done
 		printf '. {\n bind 127.0.0.10\n template ANY ANY {\n rcode NXDOMAIN\n }\n}\n' >>Corefile
+		printf 'refuses.others {\n bind 127.0.0.8\n}\n' >>Corefile
 		setsid /run/kuorum/bundle/bin/coredns -conf Corefile >log 2>&1 &
 		echo $! >pid
-		printf 'nameserver 169.254.20.10\nnameserver 127.0.0.9\nnameserver 127.0.0.10\n' >/etc/resolv.conf`, service)
+		printf 'nameserver 169.254.20.10\nnameserver 127.0.0.8\nnameserver 127.0.0.9\nnameserver 127.0.0.10\n' >/etc/resolv.conf`, service)
 	eventually(t, time.Minute, func() error {
 		r := try(t, "-c", l.name, "kubectl", "exec", pod, "--", "/hello", "get", "http://www.office.test")
 		if !strings.HasPrefix(r.out, "hello from pod") {
@@ -90,7 +91,7 @@ func TestOtherNameservers(t *testing.T) {
 	names := l.podNetwork(t, "cp1").resolver()
 	for n := range 12 { // none is in a cache yet
 		if _, err := names.LookupIP(t.Context(), "ip4", fmt.Sprintf("%d.office.test.", n+1)); err != nil {
-			t.Errorf("the first server knows it: %v", err)
+			t.Errorf("the second server knows it: %v", err)
 		}
 	}
 }
