@@ -36,6 +36,8 @@ type Server struct {
 	listeners map[string]net.Listener
 	failed    chan error
 
+	strangers strangers
+
 	mu    sync.Mutex
 	shift *shift              // that takes requests now
 	conns map[net.Conn]*shift // with which each ends
@@ -101,7 +103,7 @@ func (s *Server) Close() error {
 func (s *Server) open() {
 	s.http = &http.Server{
 		Handler: http.HandlerFunc(s.pass), ConnContext: s.note, ConnState: s.follow,
-		ReadHeaderTimeout: headerPatience, ReadTimeout: requestPatience, IdleTimeout: time.Minute,
+		ReadHeaderTimeout: headerPatience, ReadTimeout: requestPatience, IdleTimeout: time.Minute, MaxHeaderBytes: maxHeader,
 	}
 	s.listeners, s.failed = map[string]net.Listener{}, make(chan error, 1)
 	s.mu.Lock()
@@ -194,6 +196,7 @@ func (s *Server) cutOff(last *shift) {
 }
 
 func (s *Server) note(ctx context.Context, conn net.Conn) context.Context {
+	s.strangers.admit(conn)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.conns[conn] = s.shift
@@ -206,6 +209,7 @@ func (s *Server) follow(conn net.Conn, state http.ConnState) {
 	switch {
 	case state == http.StateClosed:
 		delete(s.conns, conn)
+		s.strangers.forget(conn)
 	case state == http.StateIdle && s.conns[conn] != s.shift: // its answer was on its way as the agent ended
 		hangUp(conn)
 	}
@@ -217,6 +221,9 @@ func hangUp(conn net.Conn) { go func() { _ = conn.Close() }() }
 // pass gives a request to the agent that there is, or to the next.
 func (s *Server) pass(w http.ResponseWriter, r *http.Request) {
 	conn, _ := r.Context().Value(connKey{}).(net.Conn)
+	if r.TLS != nil && len(r.TLS.VerifiedChains) > 0 {
+		s.strangers.forget(conn)
+	}
 	s.mu.Lock()
 	now := s.shift
 	now.requests.Add(1)

@@ -19,12 +19,17 @@ import (
 	"kuorum/internal/shutdown"
 )
 
-// maxRequest bounds what a caller may send: some of them are strangers.
-const maxRequest = 1 << 20
+// What a caller may send, in bytes. A machine that joins is a stranger, and needs about a kilobyte for each of its few certificates.
+const (
+	maxRequest  = 1 << 20
+	maxStranger = 32 << 10
+)
 
 // joinAPI is for machines that have a token and no certificate yet.
 func (s *server) joinAPI(mux *http.ServeMux) {
-	handle := func(path string, h http.Handler) { mux.Handle("POST "+path, s.owned(h)) }
+	handle := func(path string, h http.Handler) {
+		mux.Handle("POST "+path, http.MaxBytesHandler(s.owned(h), maxStranger))
+	}
 	handle(membership.CheckPath, serve(func(r *http.Request, in membership.Request) (membership.Plan, error) {
 		return s.members.Check(r.Context(), in)
 	}))

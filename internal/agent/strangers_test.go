@@ -1,0 +1,85 @@
+package agent
+
+import (
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"io"
+	"net"
+	"net/http"
+	"strings"
+	"testing"
+)
+
+// caller is a connection from an address, which is said to have shown these certificates.
+type caller struct {
+	net.Conn
+	from   string
+	chains [][]*x509.Certificate
+}
+
+func (c *caller) RemoteAddr() net.Addr { return &net.TCPAddr{IP: net.ParseIP(c.from)} }
+
+func (c *caller) ConnectionState() tls.ConnectionState {
+	return tls.ConnectionState{VerifiedChains: c.chains}
+}
+
+// callers gives each connection the looks of the next in the queue.
+type callers struct {
+	net.Listener
+	queue chan *caller
+}
+
+func (l callers) Accept() (net.Conn, error) {
+	conn, err := l.Listener.Accept()
+	if err != nil {
+		return nil, err
+	}
+	c := <-l.queue
+	c.Conn = conn
+	return c, nil
+}
+
+// TestFloodOfStrangers: a pod floods by the address of its node. That costs neither a machine that joins its connection, nor that
+// node's agent, which can also make a new one.
+func TestFloodOfStrangers(t *testing.T) {
+	onMachine(t, func(m *machine) {
+		const flooder, joiner = "192.0.2.1", "192.0.2.2"
+		queue, listen := make(chan *caller, 1), m.Listen
+		m.Listen = func(ctx context.Context, address string) (net.Listener, error) {
+			ln, err := listen(ctx, address)
+			return callers{ln, queue}, err
+		}
+		dial := func(from string, chains ...[]*x509.Certificate) net.Conn {
+			queue <- &caller{from: from, chains: chains}
+			return m.dial("a")
+		}
+		defer m.agent("1", "a")()
+		joins, member, first := dial(joiner), dial(flooder, []*x509.Certificate{{}}), dial(flooder)
+		m.ask(member, 0)("1", 0)
+		m.ask(first, 0)("1", 0)
+		for range 4 * maxStrangers {
+			dial(flooder)
+		}
+		if len(m.conns) != maxStrangers+1 {
+			m.t.Errorf("it keeps %d connections", len(m.conns))
+		}
+		m.ask(first, 0)(hungUp, 0)
+		for _, conn := range []net.Conn{joins, member, dial(flooder)} {
+			m.ask(conn, 0)("1", 0)
+		}
+	})
+}
+
+func TestLongHeader(t *testing.T) {
+	onMachine(t, func(m *machine) {
+		defer m.agent("1", "a")()
+		conn := m.dial("a")
+		go func() { // it is not read to its end
+			_, _ = io.WriteString(conn, "GET / HTTP/1.0\r\nLong: "+strings.Repeat("x", 16<<10)+"\r\n\r\n")
+		}()
+		if said, _ := io.ReadAll(conn); !strings.Contains(string(said), http.StatusText(http.StatusRequestHeaderFieldsTooLarge)) {
+			m.t.Errorf("it answers %q", said)
+		}
+	})
+}
