@@ -95,7 +95,7 @@ func (c *Client) Report(ctx context.Context, n cluster.Node) cluster.NodeReport 
 func (c *Client) Lives(ctx context.Context, n cluster.Node) bool {
 	limited, cancel := context.WithTimeout(ctx, 3*patience)
 	defer cancel()
-	return c.Call(limited, n.Address, StatusPath, nil, &struct{}{}) == nil // read, so that the connection serves the next call
+	return c.Call(limited, n.Address, StatusPath, nil, &struct{}{}) == nil
 }
 
 // Reports asks the agents of all nodes at once, and so takes no longer than
@@ -113,7 +113,7 @@ func (c *Client) Reports(ctx context.Context, nodes []cluster.Node) []cluster.No
 // Call posts in as JSON to the agent at address, or gets if it is nil, and
 // reads its answer into out, unless that is nil. It blocks until ctx ends. What
 // the agent refuses is a *cluster.Problem, word for word. No text has control characters, but for new lines and tabs.
-// An agent that is being made anew is waited for, some 8 s at most.
+// An agent that is being made anew is waited for, some 8 s at most. The connection serves the next call only if the answer is read.
 func (c *Client) Call(ctx context.Context, address, path string, in, out any) error {
 	resp, err := c.send(ctx, address, path, in)
 	for try := 1; err == nil && resp.Header.Get("Retry-After") != "" && try < maxTries; try++ {

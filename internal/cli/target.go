@@ -170,7 +170,7 @@ func (t target) awaitLull(ctx context.Context) {
 		return
 	}
 	lull.Await(ctx, t.spec, func(ctx context.Context, n cluster.Node) error {
-		return agents.Call(ctx, n.Address, lull.Path, struct{}{}, nil)
+		return agents.Call(ctx, n.Address, lull.Path, struct{}{}, &struct{}{})
 	})
 }
 

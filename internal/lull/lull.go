@@ -55,6 +55,7 @@ func (g *Gate) Shut() time.Duration {
 // 60 ms after the first server's has begun. If one is late for that, all that have answered are asked once more: the busiest, whose lull counts
 // most, is the likeliest to be. Where none answers it returns at once or after half a second, and the handover
 // is as etcd's own. begin must end with its context; it is called for all nodes at a time, and not waited for beyond that.
+// It should keep its connections: the second asking has no time for handshakes.
 func Await(ctx context.Context, spec *cluster.Spec, begin func(context.Context, cluster.Node) error) {
 	nodes := spec.Servers()
 	if workers := spec.Workers(); len(workers) <= mostWorkers {

@@ -314,14 +314,15 @@ func (a *Agent) followers(ctx context.Context) []netip.Addr {
 	return a.others(follow)
 }
 
-// awaitLull is etcd.Config.Lull. The own balancer is told directly: an agent that stops its components serves nobody any more.
-func (a *Agent) awaitLull(ctx context.Context) {
-	lull.Await(ctx, a.spec.Load(), func(ctx context.Context, n cluster.Node) error {
-		if n.Name == a.machine.Node.Name {
-			return balancerControl.Lull(ctx)
-		}
-		return a.agents.Call(ctx, n.Address, lull.Path, nothing{}, nil)
-	})
+// awaitLull is etcd.Config.Lull.
+func (a *Agent) awaitLull(ctx context.Context) { lull.Await(ctx, a.spec.Load(), a.askForLull) }
+
+// askForLull tells the own balancer directly: an agent that stops its components serves nobody any more.
+func (a *Agent) askForLull(ctx context.Context, n cluster.Node) error {
+	if n.Name == a.machine.Node.Name {
+		return balancerControl.Lull(ctx)
+	}
+	return a.agents.Call(ctx, n.Address, lull.Path, nothing{}, &nothing{})
 }
 
 // beginLull answers lull.Path.

@@ -11,6 +11,7 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"net/http/httptrace"
 	"net/netip"
 	"os"
 	"path/filepath"
@@ -403,5 +404,23 @@ func TestWhoMayBeginALull(t *testing.T) {
 	}
 	if err := v.post(t, "cp1", "cp2", begin); err == nil {
 		t.Error("a lull has begun without a balancer")
+	}
+}
+
+// TestLullKeepsItsConnections: a server that was late for the first asking has 20 ms for the second.
+func TestLullKeepsItsConnections(t *testing.T) {
+	v := newVillage(t)
+	mux := http.NewServeMux()
+	mux.HandleFunc("POST "+endpoint.LullPath, func(http.ResponseWriter, *http.Request) {})
+	serveUnix(t, v.control("cp2"), mux)
+	var kept bool
+	ctx := httptrace.WithClientTrace(t.Context(), &httptrace.ClientTrace{GotConn: func(c httptrace.GotConnInfo) { kept = c.Reused }})
+	for range 2 {
+		if err := v.agents["cp1"].askForLull(ctx, v.agents["cp2"].machine.Node); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if !kept {
+		t.Error("it shakes hands again")
 	}
 }
