@@ -76,6 +76,12 @@ func (a *Agent) counted(next http.Handler) http.Handler {
 	})
 }
 
+// countUntil is counted for a change that lasts until ctx ends: the next agent would bring back what this one keeps away.
+func (a *Agent) countUntil(ctx context.Context) {
+	a.changes.Add(1)
+	context.AfterFunc(ctx, func() { a.changes.Add(-1) })
+}
+
 // serves is how many changes of the cluster are under way here.
 func (a *Agent) serves() int32 {
 	n := a.changes.Load()
@@ -282,6 +288,7 @@ func (a *Agent) withdraw(ctx context.Context, away time.Duration, stays func(con
 			a.retry(ctx, "make sure that this node stays", stays)
 			kubeletBack()
 		})
+		a.countUntil(withdrawn)
 		a.shutDownPods(inDoubt)
 		if a.server != nil {
 			limited, cancel := context.WithTimeout(r.Context(), yieldPatience)
@@ -316,6 +323,7 @@ func (a *Agent) prepareStop(ctx context.Context, within time.Duration) http.Hand
 		a.withdrawing.Lock()
 		defer a.withdrawing.Unlock()
 		away, back := context.WithCancel(ctx)
+		a.countUntil(away)
 		a.shutDownPods(away)
 		time.AfterFunc(within, back)
 		return nothing{}, nil
@@ -324,6 +332,7 @@ func (a *Agent) prepareStop(ctx context.Context, within time.Duration) http.Hand
 
 // shutDown is what comes before the components of a node stop in order.
 func (a *Agent) shutDown(ctx context.Context) {
+	a.countUntil(ctx)
 	a.withdrawing.Lock()
 	a.shutDownPods(ctx)
 	a.withdrawing.Unlock() // a withdrawal that waits has the balancer to end before this agent does

@@ -430,4 +430,7 @@ func TestWithdraw(t *testing.T) {
 	if err := s.Restart(t.Context(), "endpoint", nil); err == nil || !strings.Contains(err.Error(), "being restarted already") {
 		t.Errorf("nothing holds the balancer back: %v", err)
 	}
+	if n := a.serves(); n != 1 {
+		t.Errorf("%d changes keep the agent from its turn, want the last withdrawal alone", n)
+	}
 }
