@@ -19,6 +19,12 @@ func diskScenes() []scene {
 	}
 	return []scene{
 		{name: "disk full", workers: 1, change: disk(511*mib, 2*gib), state: cluster.StateDegraded, want: []string{"critical disk-full w1"}},
+		{name: "too slow for the timers that etcd runs with", change: func(w *world) {
+			fsync(80 * time.Millisecond)(w)
+			for _, name := range []string{"cp1", "cp2", "cp3"} {
+				w.etcd(name).ElectionTimeout = cluster.Duration(200 * time.Millisecond)
+			}
+		}, state: cluster.StateDegraded, want: []string{"warning disk-slow cp1"}},
 		{name: "disk low", workers: 1, change: disk(4*gib, 100*gib), state: cluster.StateDegraded, want: []string{"warning disk-low w1"}},
 		{name: "little of a large disk", workers: 1, change: disk(6*gib, 1000*gib), state: cluster.StateHealthy},
 		{name: "much of a small disk", workers: 1, change: disk(2*gib, 8*gib), state: cluster.StateHealthy},

@@ -1,6 +1,7 @@
 package advise
 
 import (
+	"cmp"
 	"fmt"
 	"strings"
 	"time"
@@ -205,7 +206,7 @@ func (v *view) diskSpeed(r cluster.NodeReport) (f cluster.Finding, slow bool) {
 	if s == nil || time.Duration(s.FsyncP99) <= FsyncGood {
 		return f, false
 	}
-	bad := FsyncBad(time.Duration(v.spec.Spec.Etcd.ElectionTimeout))
+	bad := FsyncBad(time.Duration(cmp.Or(s.ElectionTimeout, v.spec.Spec.Etcd.ElectionTimeout))) // a lab's host does not hear of new timers
 	f = cluster.Finding{
 		Code:     codeDiskSlow,
 		Severity: cluster.SeverityInfo,
