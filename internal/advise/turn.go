@@ -71,7 +71,7 @@ func differs(r cluster.NodeReport) bool {
 // etcdTurn is Turn for a node whose member is to start again; the leader's is
 // the last.
 func (v *view) etcdTurn(name string) (waitsFor string) {
-	if after := cluster.Without(v.voters(), name); len(v.voters()) > 1 && !after.Holds() {
+	if after := cluster.Without(v.lasting(), name); len(v.voters()) > 1 && !after.Holds() {
 		return "the quorum would be lost: " + after.String()
 	}
 	if v.leader() != name {
@@ -85,11 +85,11 @@ func (v *view) etcdTurn(name string) (waitsFor string) {
 	return ""
 }
 
-// apiWithout tells whether an API server of another node is ready.
+// apiWithout tells whether an API server of another node is ready, and stays.
 func (v *view) apiWithout(name string) bool {
 	return slices.ContainsFunc(v.answering(), func(r cluster.NodeReport) bool {
 		n, _ := v.spec.Node(r.Name)
-		return r.Name != name && n.Role == cluster.RoleServer && componentOf(*r.Status, apiserver).Phase == phaseReady
+		return r.Name != name && n.Role == cluster.RoleServer && !r.Status.Stopping && componentOf(*r.Status, apiserver).Phase == phaseReady
 	})
 }
 

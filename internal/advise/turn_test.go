@@ -30,6 +30,10 @@ func TestTurn(t *testing.T) {
 		{"nothing to do", 3, stale("cp1"), "cp2", "nothing to replace"},
 		{"a silent one", 3, func(w *world) { stale("cp2")(w); w.lose("cp2") }, "cp2", "nothing to replace"},
 		{"another server is off", 3, func(w *world) { stale("cp2")(w); w.lose("cp3") }, "cp2", "the quorum would be lost"},
+		{"another voter shuts down", 3, func(w *world) { stale("cp2", "cp3")(w); w.node("cp3").Stopping = true }, "cp2", "the quorum would be lost"},
+		{"the other API server shuts down", 2, func(w *world) {
+			w.node("cp1").Stale, w.node("cp2").Stale, w.node("cp1").Stopping = []string{apiserver}, []string{apiserver}, true
+		}, "cp2", "no other API server is ready"},
 		{"the first to have its turn is not well", 3, func(w *world) {
 			stale("cp1", "cp2")(w)
 			w.node("cp3").Ready = false

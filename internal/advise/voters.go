@@ -20,6 +20,11 @@ func Voters(spec *cluster.Spec, reports []cluster.NodeReport) []cluster.Voter {
 	v.best = best(v.nodes)
 	v.members = v.listMembers()
 	v.presume()
+	return v.lasting()
+}
+
+// lasting is voters for who wants to take one away.
+func (v *view) lasting() []cluster.Voter {
 	voters := v.voters()
 	for i, voter := range voters {
 		voters[i].Healthy = voter.Healthy && !v.stopping(voter.Name)
