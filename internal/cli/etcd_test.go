@@ -96,6 +96,7 @@ func TestChooseMember(t *testing.T) {
 }
 
 func TestRemovalIsGuarded(t *testing.T) {
+	damage := func(e *advise.Etcd) { e.Alarms = []cluster.EtcdAlarm{{Kind: alarmCorrupt, Member: e.Members[0].ID}} }
 	for _, tc := range []struct {
 		name   string
 		change func(*advise.Etcd)
@@ -106,6 +107,10 @@ func TestRemovalIsGuarded(t *testing.T) {
 	}{
 		{"a follower", func(*advise.Etcd) {}, 0, "2 voters, quorum 2, may lose 0", 0, ""},
 		{"the leader", func(*advise.Etcd) {}, 1, "2 voters, quorum 2, may lose 0", 0, "cp1"},
+		{"the leader beside a damaged one", damage, 1, "2 voters, quorum 2, may lose 0", 0, "cp3"},
+		{"the last sound one", func(e *advise.Etcd) { damage(e); e.Members = e.Members[:2] }, 1, "1 voter, quorum 1, may lose 0", cluster.ExitRefused, ""},
+		{"the damaged one of two", func(e *advise.Etcd) { damage(e); e.Members = e.Members[:2] }, 0, "1 voter, quorum 1, may lose 0", 0, ""},
+		{"the leader while one is shut down", func(e *advise.Etcd) { e.Members[0].Stopping = true }, 1, "2 voters, 1 healthy, quorum 2, no quorum", cluster.ExitRefused, "cp3"},
 		{"the one that is off", func(e *advise.Etcd) { fail(&e.Members[2]) }, 2, "2 voters, quorum 2, may lose 0", 0, ""},
 		{"another while one is off", func(e *advise.Etcd) { fail(&e.Members[2]) }, 0, "2 voters, 1 healthy, quorum 2, no quorum", cluster.ExitRefused, ""},
 		{"another while one is shut down", func(e *advise.Etcd) { e.Members[2].Stopping = true }, 0, "2 voters, 1 healthy, quorum 2, no quorum", cluster.ExitRefused, ""},
@@ -117,8 +122,8 @@ func TestRemovalIsGuarded(t *testing.T) {
 		e := threeMembers()
 		tc.change(&e)
 		m := e.Members[tc.remove]
-		before, after := removalSums(e, m)
-		if err := guardRemoval(m, before, after); exitOf(err) != tc.code || after.String() != tc.sum {
+		_, after := removalSums(e, m)
+		if err := guardRemoval(e, m); exitOf(err) != tc.code || after.String() != tc.sum {
 			t.Errorf("%s: %v, %s", tc.name, err, after)
 		}
 		if heir, ok := heirOf(e, m); heir.Label != tc.heir || ok != (tc.heir != "") {
@@ -175,6 +180,10 @@ func TestUnwell(t *testing.T) {
 	}
 	if got := unwell(e, 1007); got != "cp1 is 7 entries behind" {
 		t.Errorf("behind: %q", got)
+	}
+	e.Members[2].Stopping = true
+	if got := unwell(e, 1000); got != "cp3 is being shut down" {
+		t.Errorf("about to stop: %q", got)
 	}
 	fail(&e.Members[2])
 	if got := unwell(e, 1000); got != "cp3 does not answer: it is off" {

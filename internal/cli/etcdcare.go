@@ -191,7 +191,7 @@ func furthest(e advise.Etcd) uint64 {
 	return index
 }
 
-// unwell names the first voter that does not take part or lacks entries up to
+// unwell names the first voter that does not take part, is about to stop, or lacks entries up to
 // index.
 func unwell(e advise.Etcd, index uint64) string {
 	for _, m := range e.Members {
@@ -199,6 +199,8 @@ func unwell(e advise.Etcd, index uint64) string {
 		case m.Learner:
 		case !m.Healthy:
 			return m.Label + " " + m.Why
+		case m.Stopping:
+			return m.Label + " is being shut down"
 		case m.Status.AppliedIndex < index:
 			return fmt.Sprintf("%s is %d entries behind", m.Label, index-m.Status.AppliedIndex)
 		}

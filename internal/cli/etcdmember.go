@@ -31,7 +31,7 @@ func (a *app) etcdRemove() *cobra.Command {
 		Short: "Take a member off the list for good",
 		Long: `The member's data is of no use to it afterwards, and etcd on its server ends. A voter that is removed does not
 count any more, unlike one that is only stopped: the quorum is reckoned anew, and the removal is refused if the
-voters that are left would be none. It needs a quorum itself.`,
+voters that are left would be none, or all have damaged data. It needs a quorum itself.`,
 		Example: `  kuorum etcd remove cp3 --dry-run        the steps, and what becomes of the quorum
   kuorum etcd remove 8e9e05c52164694d     by ID, as kuorum etcd members has it`,
 		Args:              cobra.ExactArgs(1),
@@ -41,7 +41,7 @@ voters that are left would be none. It needs a quorum itself.`,
 		},
 	}
 	w.bind(cmd, 3*time.Minute)
-	cmd.Flags().BoolVar(&force, "force-quorum-loss", false, "go on even if etcd loses its quorum; etcd itself may still refuse")
+	cmd.Flags().BoolVar(&force, "force-quorum-loss", false, "go on even if etcd loses its quorum, or its last sound voter; etcd itself may still refuse")
 	return cmd
 }
 
@@ -56,7 +56,7 @@ func (w *etcdWork) remove(ctx context.Context, word string, force bool) error { 
 	}
 	before, after := removalSums(now, m)
 	guard := func(context.Context) error {
-		err := guardRemoval(m, before, after)
+		err := guardRemoval(now, m)
 		if force && after.Voters > 0 {
 			return nil
 		}
@@ -99,14 +99,27 @@ func votersOf(e advise.Etcd) []cluster.Voter {
 	return voters
 }
 
-func guardRemoval(m advise.Member, before, after cluster.QuorumSum) error {
+func guardRemoval(e advise.Etcd, m advise.Member) error {
+	before, after := removalSums(e, m)
 	if after.Voters == 0 {
 		return &cluster.Problem{
 			What: "refused to remove " + m.Label + ": it is the last voter, and all of the cluster's data would be lost with it",
 			Do:   "kuorum down removes a whole lab", Exit: cluster.ExitRefused,
 		}
 	}
+	sound := slices.DeleteFunc(slices.Clone(e.Members), func(voter advise.Member) bool { return voter.Learner || corrupt(e, voter) })
+	if len(sound) == 1 && sound[0].ID == m.ID {
+		return &cluster.Problem{
+			What: "refused to remove " + m.Label + ": only voters with damaged data would be left",
+			Do:   "mend those first: kuorum etcd status says how", Exit: cluster.ExitRefused,
+		}
+	}
 	return cluster.GuardQuorum("remove "+m.Label, before, after)
+}
+
+// corrupt tells whether an alarm names this member's data as damaged.
+func corrupt(e advise.Etcd, m advise.Member) bool {
+	return slices.ContainsFunc(e.Alarms, func(a cluster.EtcdAlarm) bool { return a.Kind == alarmCorrupt && a.Member == m.ID })
 }
 
 // heirOf is the member that is to lead when the leader goes: else there would
@@ -115,7 +128,9 @@ func heirOf(e advise.Etcd, m advise.Member) (advise.Member, bool) {
 	if m.State != advise.MemberLeader {
 		return advise.Member{}, false
 	}
-	i := slices.IndexFunc(e.Members, func(other advise.Member) bool { return other.State == advise.MemberFollower })
+	i := slices.IndexFunc(e.Members, func(other advise.Member) bool {
+		return other.State == advise.MemberFollower && !other.Stopping && !corrupt(e, other)
+	})
 	if i < 0 {
 		return advise.Member{}, false
 	}

@@ -113,7 +113,7 @@ func etcdHeir(e advise.Etcd, name string) (leader, heir advise.Member, err error
 	if name == "" {
 		heir, ok := heirOf(e, leader)
 		if !ok {
-			err = &cluster.Problem{What: "no other member can lead etcd", Why: "it takes a voter that follows", Do: "kuorum etcd status", Exit: cluster.ExitRefused}
+			err = &cluster.Problem{What: "no other member can lead etcd", Why: "no voter follows that has sound data, and is not being shut down", Do: "kuorum etcd status", Exit: cluster.ExitRefused}
 		}
 		return leader, heir, err
 	}
