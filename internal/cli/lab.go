@@ -112,8 +112,9 @@ type quorumGuard struct {
 // check asks the machines now. Between its answer and the stop another voter
 // may fail: no guard can prevent that.
 func (g *quorumGuard) check(ctx context.Context) error {
-	look := func(ctx context.Context) ([]cluster.Voter, error) {
-		status, err := g.lab.Status(ctx)
+	var status lab.Status
+	look := func(ctx context.Context) (_ []cluster.Voter, err error) {
+		status, err = g.lab.Status(ctx)
 		return advise.Voters(g.lab.Nodes(), status.Reports()), err
 	}
 	voters, err := look(ctx)
@@ -127,7 +128,22 @@ func (g *quorumGuard) check(ctx context.Context) error {
 	if g.force {
 		return nil
 	}
+	if inDoubt(status, voters, g.node) {
+		return cluster.QuorumInDoubt(g.verb, g.before)
+	}
 	return cluster.GuardQuorum(g.verb, g.before, g.after)
+}
+
+// inDoubt tells whether node may be one of a quorum that does not show: a voter has a leader, and the agents of enough
+// others are silent on machines that are on. Members vote without their agents.
+func inDoubt(status lab.Status, voters []cluster.Voter, node string) bool {
+	maybe := slices.Clone(voters)
+	for i, v := range maybe {
+		m, err := status.Machine(v.Name)
+		maybe[i].Healthy = v.Healthy || err == nil && m.Power == lab.PowerOn && !m.Stopping && m.Agent == nil
+	}
+	seen, most := cluster.SumOf(voters), cluster.SumOf(maybe)
+	return seen.Healthy > 0 && !seen.Holds() && most.Holds() && cluster.Without(maybe, node).Healthy < most.Healthy
 }
 
 func (g *quorumGuard) explanation() string {

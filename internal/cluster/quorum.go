@@ -89,6 +89,15 @@ func GuardQuorum(verb string, before, after QuorumSum) error {
 	}
 }
 
+// QuorumInDoubt is the refusal of a verb, with exit code 5, where etcd works though those who answer are no quorum.
+func QuorumInDoubt(verb string, answering QuorumSum) error {
+	return &Problem{
+		What: "refused to " + verb + ": nobody knows whether etcd would keep its quorum",
+		Why:  "agents do not answer whose members may vote; by those that do: " + answering.String(),
+		Do:   "have the agents run (kuorum status), or go on with --force-quorum-loss", Exit: ExitRefused,
+	}
+}
+
 // Warnings are sentences about a valid spec that is probably not what its
 // user wants; none of them stops a command.
 func (s *Spec) Warnings() []string {

@@ -320,11 +320,7 @@ func (s *Service) guard(ctx context.Context, spec *cluster.Spec, node cluster.No
 		return sums, nil
 	}
 	if !sums.Before.Holds() { // by those who answer: yet cluster.yaml, which is in etcd, was read just now
-		return sums, &cluster.Problem{
-			What: "refused to remove " + node.Name + ": nobody knows whether etcd would keep its quorum",
-			Why:  "agents do not answer whose members may vote; by those that do: " + sums.Before.String(),
-			Do:   "have the agents run (kuorum status), or go on with --force-quorum-loss", Exit: cluster.ExitRefused,
-		}
+		return sums, cluster.QuorumInDoubt("remove "+node.Name, sums.Before)
 	}
 	return sums, cluster.GuardQuorum("remove "+node.Name, sums.Before, sums.After)
 }

@@ -247,6 +247,11 @@ func TestQuorumGuard(t *testing.T) {
 	}
 	// A voter that is off already takes nothing away.
 	l.run(t, "lab", "stop", "cp1")
+	l.run(t, "fault", "pause", "cp3/agent") // its member votes on
+	defer l.run(t, "fault", "heal")
+	if r := try(t, "-c", l.name, "lab", "stop", "--dry-run", "cp2"); r.code != 5 || !strings.Contains(r.talk, "nobody knows") {
+		t.Errorf("beside a silent agent it ends with %d: %s", r.code, r.talk)
+	}
 }
 
 // TestStopWithoutAnAgent takes a server away cleanly whose agent has died just then, and brings it back.

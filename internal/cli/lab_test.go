@@ -1,0 +1,33 @@
+package cli
+
+import (
+	"strconv"
+	"testing"
+
+	"kuorum/internal/cluster"
+	"kuorum/internal/lab"
+)
+
+func TestQuorumInDoubt(t *testing.T) {
+	// A letter a machine, of which the first is to stop: its member Votes, or has no leader (Alone); it is Silent, Off, or Going.
+	for machines, want := range map[string]bool{
+		"VSO": true, "SVO": true, "VSS": true,
+		"OVS": false, "VVS": false, "ASO": false, "VGO": false, "VSOOO": false,
+	} {
+		var status lab.Status
+		var voters []cluster.Voter
+		for i, letter := range machines {
+			m := lab.MachineStatus{Name: strconv.Itoa(i), Power: lab.PowerOn, Stopping: letter == 'G'}
+			switch letter {
+			case 'V', 'A':
+				m.Agent = &cluster.NodeStatus{}
+			case 'O':
+				m.Power = lab.PowerOff
+			}
+			status.Machines, voters = append(status.Machines, m), append(voters, cluster.Voter{Name: m.Name, Healthy: letter == 'V'})
+		}
+		if got := inDoubt(status, voters, "0"); got != want {
+			t.Errorf("%s: %t", machines, got)
+		}
+	}
+}
