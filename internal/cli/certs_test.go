@@ -211,6 +211,13 @@ func TestRotationIsGuarded(t *testing.T) {
 		{"a node has moved", 3, func(spec *cluster.Spec, _ []cluster.NodeReport) { spec.Spec.Nodes[3].Moved = cluster.Move{Times: 2} }, "", 0},
 		{"a restart is due", 3, func(_ *cluster.Spec, r []cluster.NodeReport) { r[1].Status.Stale = []string{"etcd"} }, "cp2 has yet to restart etcd", 0},
 		{"somebody else's etcd", 3, theirEtcd, "", 0},
+		{"somebody else's etcd has members that nobody has named", 3, func(spec *cluster.Spec, r []cluster.NodeReport) {
+			theirEtcd(spec, r)
+			for _, server := range r[:3] {
+				e := &server.Status.External.Endpoints[0]
+				e.Members = append(e.Members, cluster.EtcdMember{ID: "b2", Name: "b", ClientURLs: []string{"https://b:2379"}}, cluster.EtcdMember{ID: "c3", Name: "c", ClientURLs: []string{"https://c:2379"}})
+			}
+		}, "", 0},
 		{"somebody else's etcd, and a worker is not ready", 3, func(spec *cluster.Spec, r []cluster.NodeReport) {
 			theirEtcd(spec, r)
 			r[3].Status.Ready = false

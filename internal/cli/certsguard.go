@@ -98,8 +98,10 @@ func allWell(spec *cluster.Spec, reports []cluster.NodeReport, name string) erro
 		ill = append(ill, n.Name+" is moving to "+n.Address)
 	}
 	voters := advise.Voters(spec, reports)
+	// A rotation restarts no member that somebody else runs, and nobody can ask those that cluster.yaml does not name.
+	quorumWillDo := spec.EtcdExternal() && cluster.SumOf(voters).Holds()
 	for _, v := range voters {
-		if !v.Healthy {
+		if !v.Healthy && !quorumWillDo {
 			ill = append(ill, "the etcd of "+v.Name+" takes no part")
 		}
 	}
