@@ -62,7 +62,7 @@ func (p *pastLeaders) complete(_ *cobra.Command, args []string, _ string) ([]str
 
 // leadersBefore prints what the agents remember, and names those that do not answer.
 func (a *app) leadersBefore(ctx context.Context, t target, past pastLeaders, output string) error {
-	reports, err := t.reports(ctx) // which say best what is wrong with a whole cluster
+	t, reports, err := t.look(ctx) // which say best what is wrong with a whole cluster
 	if err != nil {
 		return err
 	}
@@ -70,13 +70,12 @@ func (a *app) leadersBefore(ctx context.Context, t target, past pastLeaders, out
 	if err != nil {
 		return err
 	}
-	lines, silent, err := remembered(ctx, t.spec, func(ctx context.Context, n cluster.Node) (account history.Account, err error) {
-		ahead := time.Duration(0)
-		if i := slices.IndexFunc(reports, func(r cluster.NodeReport) bool { return r.Name == n.Name }); i >= 0 {
-			ahead = time.Duration(reports[i].ClockOffset)
-		}
+	ahead := map[string]time.Duration{}
+	for _, r := range reports {
+		ahead[r.Name] = time.Duration(r.ClockOffset)
+	}
+	lines, silent, err := remembered(ctx, t.spec, ahead, func(ctx context.Context, n cluster.Node) (account history.Account, err error) {
 		err = agents.Call(ctx, n.Address, history.Path, nil, &account)
-		account.Correct(ahead)
 		return account, err
 	})
 	if err != nil {
@@ -105,8 +104,8 @@ func (a *app) printHistory(lines []history.Line, past pastLeaders, output string
 }
 
 // remembered asks all nodes that can know, at once. Silent says of each that does not
-// answer why, in the order of cluster.yaml; when that is all of them it is a Problem.
-func remembered(ctx context.Context, spec *cluster.Spec, ask func(context.Context, cluster.Node) (history.Account, error)) (lines []history.Line, silent []string, err error) {
+// answer why, in the order of cluster.yaml; when that is all of them it is a Problem. Ahead is as for history.Correct.
+func remembered(ctx context.Context, spec *cluster.Spec, ahead map[string]time.Duration, ask func(context.Context, cluster.Node) (history.Account, error)) (lines []history.Line, silent []string, err error) {
 	limited, cancel := context.WithTimeout(ctx, historyPatience)
 	defer cancel()
 	nodes := slices.DeleteFunc(slices.Clone(spec.Spec.Nodes), func(n cluster.Node) bool { return !n.Role.MayVote() && n.Role != cluster.RoleBalancer })
@@ -129,6 +128,7 @@ func remembered(ctx context.Context, spec *cluster.Spec, ask func(context.Contex
 			What: "no agent answers, so nobody can tell who led", Why: strings.Join(silent, "\n"), Do: "kuorum status", Exit: cluster.ExitNoQuorum,
 		}
 	}
+	history.Correct(changes, ahead)
 	return append([]history.Line{}, history.Merge(changes)...), silent, nil
 }
 

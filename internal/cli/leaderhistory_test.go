@@ -35,14 +35,14 @@ func TestRemembered(t *testing.T) {
 			return history.Account{Changes: []history.Change{{At: now, What: history.Scheduler, To: "cp1", Term: 1, By: n.Name}}}, nil
 		}
 	}
-	lines, silent, err := remembered(t.Context(), spec, ask("cp2", "cp1"))
+	lines, silent, err := remembered(t.Context(), spec, nil, ask("cp2", "cp1"))
 	if err != nil || len(lines) != 1 || lines[0].To != "cp1" || len(lines[0].SeenBy) != 2 {
 		t.Errorf("got %+v, %v", lines, err)
 	}
 	if diff := cmp.Diff("cp1 does not tell what it remembers: it is off;cp2 does not tell what it remembers: it is off", strings.Join(silent, ";")); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)
 	}
-	if _, _, err := remembered(t.Context(), spec, ask("all")); exitOf(err) != cluster.ExitNoQuorum || !strings.Contains(err.Error(), "it is off") {
+	if _, _, err := remembered(t.Context(), spec, nil, ask("all")); exitOf(err) != cluster.ExitNoQuorum || !strings.Contains(err.Error(), "it is off") {
 		t.Errorf("nobody answers: %v", err)
 	}
 }

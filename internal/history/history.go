@@ -48,13 +48,24 @@ type Account struct {
 	Changes []Change `json:"changes"` // in the order in which it was written down
 }
 
-// Correct sets the times by the clock of who asks, which the node's is ahead of by that. Those of leases are of their
-// holders' clocks, and all nodes tell the same.
-func (a *Account) Correct(ahead time.Duration) {
-	for i, c := range a.Changes {
-		if c.What == Etcd || c.What == VIP {
-			a.Changes[i].At = c.At.Add(-ahead).Truncate(time.Millisecond)
+// Correct sets the times of what all nodes tell by the clock of who asks, which each node's is ahead of by so much. Those of leases
+// are of their holders' clocks, whoever has seen them; who has seen only a release does not know whose that was, and others may.
+func Correct(changes []Change, ahead map[string]time.Duration) {
+	type moment struct {
+		what string
+		at   int64
+	}
+	holders := map[moment]string{}
+	for _, c := range changes {
+		m := moment{c.What, c.At.UnixMilli()}
+		holders[m] = cmp.Or(holders[m], c.To, c.From)
+	}
+	for i, c := range changes {
+		clock := c.By
+		if c.What != Etcd && c.What != VIP {
+			clock = holders[moment{c.What, c.At.UnixMilli()}]
 		}
+		changes[i].At = c.At.Add(-ahead[clock]).Truncate(time.Millisecond)
 	}
 }
 

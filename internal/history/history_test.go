@@ -148,10 +148,18 @@ func TestVirtualIP(t *testing.T) {
 // TestCorrect: leases tell the time of their holders, whoever has seen them.
 func TestCorrect(t *testing.T) {
 	now := time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
-	a := Account{Changes: []Change{{What: VIP, At: now}, {What: Etcd, At: now}, {What: Scheduler, At: now}}}
-	a.Correct(10*time.Second - time.Microsecond)
-	want := now.Add(-10 * time.Second) // to the millisecond
-	if !a.Changes[0].At.Equal(want) || !a.Changes[1].At.Equal(want) || !a.Changes[2].At.Equal(now) {
-		t.Errorf("got %v", a.Changes)
+	for c, want := range map[Change]time.Duration{
+		{What: VIP, By: "fast", To: "right"}:                      10 * time.Second, // to the millisecond
+		{What: Etcd, By: "right", To: "fast"}:                     0,
+		{What: Scheduler, By: "right", From: "right", To: "fast"}: 10 * time.Second,
+		{What: Scheduler, By: "right", From: "fast"}:              10 * time.Second,
+		{What: Scheduler, By: "fast", From: "fast", To: "right"}:  0,
+	} {
+		c.At = now
+		told := []Change{c, {What: c.What, At: now, By: c.By}} // the second by one that knows no holder
+		Correct(told, map[string]time.Duration{"fast": 10*time.Second - time.Microsecond})
+		if now.Sub(told[0].At) != want || now.Sub(told[1].At) != want {
+			t.Errorf("not set back by %v: %+v", want, told)
+		}
 	}
 }
