@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -65,12 +66,9 @@ Exit codes: 0 all nodes have answered, 3 some have not, 4 none has.`,
 			if err != nil {
 				return err
 			}
-			nodes, err := chooseNodes(t.spec, args)
-			if err != nil {
-				return err
-			}
-			reports, err := t.reports(cmd.Context())
-			if err != nil {
+			t, reports, err := t.look(cmd.Context())
+			nodes, unknown := chooseNodes(t.spec, args)
+			if err := cmp.Or(unknown, err); err != nil {
 				return err
 			}
 			return a.printCertificates(t.spec, nodes, reports, output)

@@ -130,10 +130,8 @@ func summarize(ctx context.Context, store lab.Store, name string) labSummary {
 		s.Error = err.Error()
 		return s
 	}
-	nodes := l.Nodes()
-	s.Servers, s.Workers, s.API = len(nodes.Servers()), len(nodes.Workers()), l.Server()
-	s.Balancers = len(nodes.Balancers())
-	s.Etcd = len(nodes.Spec.Nodes) - s.Servers - s.Workers - s.Balancers
+	s.API = l.Server()
+	s.count(l.Nodes())
 	if _, ok := l.Running(); !ok {
 		s.Health = healthStopped
 		return s
@@ -145,8 +143,15 @@ func summarize(ctx context.Context, store lab.Store, name string) labSummary {
 		s.Health, s.Error = healthNoQuorum, err.Error()
 		return s
 	}
-	s.Machines, s.Health = status.Machines, health(advise.Review(l.Nodes(), status.Reports(), time.Now()).State)
+	t, reports := labTarget(l).withoutRemoved(ctx, status.Reports())
+	s.Machines, s.Health = status.Machines, health(advise.Review(t.spec, reports, time.Now()).State)
+	s.count(t.spec)
 	return s
+}
+
+func (s *labSummary) count(nodes *cluster.Spec) {
+	s.Servers, s.Workers, s.Balancers = len(nodes.Servers()), len(nodes.Workers()), len(nodes.Balancers())
+	s.Etcd = len(nodes.Spec.Nodes) - s.Servers - s.Workers - s.Balancers
 }
 
 // health is the word for a state, as scripts know it.

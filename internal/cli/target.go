@@ -13,6 +13,7 @@ import (
 	"strings"
 	"time"
 
+	"kuorum/internal/advise"
 	"kuorum/internal/agent"
 	"kuorum/internal/cluster"
 	"kuorum/internal/component"
@@ -38,6 +39,8 @@ type target struct {
 	again func() (target, error)
 	// by is the same cluster by another cluster.yaml, where that of this machine may be old; nil: it is not.
 	by func(*cluster.Spec) target
+	// byDisks tells that spec has the nodes whose own disks say so, as on a lab's host.
+	byDisks bool
 }
 
 // newerWait is how long servers may take to read from etcd what a quorum agrees on.
@@ -48,11 +51,54 @@ const newerWait = 2 * time.Second
 // answer follow another one, the target that is returned is by theirs, as a quorum has it.
 func (t target) look(ctx context.Context) (target, []cluster.NodeReport, error) {
 	reports, err := t.reports(ctx)
+	if err == nil && t.byDisks {
+		t, reports = t.withoutRemoved(ctx, reports)
+	}
 	if err != nil || t.by == nil {
 		return t, reports, err
 	}
-	digest, alike := t.spec.Digest(), 0
-	var others []cluster.Node
+	alike, others := t.followers(reports)
+	if len(others) == 0 || len(others) < alike {
+		return t, reports, nil
+	}
+	newer := t.agreed(ctx, others)
+	if newer == nil || newer.Digest() == t.spec.Digest() {
+		return t, reports, nil
+	}
+	next := t.by(newer)
+	reports, err = next.reports(ctx)
+	return next, reports, err
+}
+
+// withoutRemoved leaves out silent nodes that a quorum does not have any more: one that was removed while it was dead does not know that.
+func (t target) withoutRemoved(ctx context.Context, reports []cluster.NodeReport) (target, []cluster.NodeReport) {
+	silent := func(name string) bool {
+		return slices.ContainsFunc(reports, func(r cluster.NodeReport) bool { return r.Name == name && r.Status == nil })
+	}
+	_, others := t.followers(reports)
+	if len(others) == 0 || !slices.ContainsFunc(t.spec.Spec.Nodes, func(n cluster.Node) bool { return silent(n.Name) }) ||
+		!cluster.SumOf(advise.Voters(t.spec, reports)).Holds() {
+		return t, reports
+	}
+	limited, cancel := context.WithTimeout(ctx, newerWait/2) // a status has 3 s, and the silent may have taken half
+	defer cancel()
+	agreed := t.agreed(limited, others)
+	if agreed == nil {
+		return t, reports
+	}
+	removed := func(name string) bool {
+		_, listed := agreed.Node(name)
+		return !listed && silent(name)
+	}
+	spec := *t.spec
+	spec.Spec.Nodes = slices.DeleteFunc(slices.Clone(spec.Spec.Nodes), func(n cluster.Node) bool { return removed(n.Name) })
+	t.spec = &spec
+	return t, slices.DeleteFunc(slices.Clone(reports), func(r cluster.NodeReport) bool { return removed(r.Name) })
+}
+
+// followers counts the servers that answer and follow t's cluster.yaml, and names those that follow another.
+func (t target) followers(reports []cluster.NodeReport) (alike int, others []cluster.Node) {
+	digest := t.spec.Digest()
 	for _, r := range reports {
 		switch {
 		case r.Role != cluster.RoleServer || r.Status == nil:
@@ -62,16 +108,7 @@ func (t target) look(ctx context.Context) (target, []cluster.NodeReport, error) 
 			others = append(others, cluster.Node{Name: r.Name, Address: r.Address})
 		}
 	}
-	if len(others) == 0 || len(others) < alike {
-		return t, reports, nil
-	}
-	newer := t.agreed(ctx, others)
-	if newer == nil || newer.Digest() == digest {
-		return t, reports, nil
-	}
-	next := t.by(newer)
-	reports, err = next.reports(ctx)
-	return next, reports, err
+	return alike, others
 }
 
 // agreed is the cluster.yaml that a quorum has, by one of these servers. Without a quorum it is nil: nobody
@@ -155,7 +192,7 @@ func (a *app) meansOwn(dir string) error {
 }
 
 func labTarget(l *lab.Lab) target {
-	t := target{spec: l.Nodes(), agents: l.Agents, reports: l.Reports}
+	t := target{spec: l.Nodes(), agents: l.Agents, reports: l.Reports, byDisks: true}
 	t.etcd = func(endpoints ...string) (*etcd.Client, error) {
 		config := etcd.Config{Endpoints: endpoints, Dial: l.Dial, Lull: t.awaitLull}
 		return dialEtcd(config, l.Client("etcd-ca.crt"), l.Client("etcd.crt"), l.Client("etcd.key"))

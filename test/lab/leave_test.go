@@ -3,6 +3,7 @@
 package lab_test
 
 import (
+	"fmt"
 	"os"
 	"os/exec"
 	"strings"
@@ -82,6 +83,12 @@ func TestNodeRemoveAndLeave(t *testing.T) {
 		l.run(t, "node", "remove", "x1")
 		notReady()
 		l.unchanged(t, taken, before)
+		eventually(t, left, func() error {
+			if r := try(t, "-c", l.name, "status"); !strings.Contains(r.out, "cp1") || strings.Contains(r.out, "x1") {
+				return fmt.Errorf("the host takes it for a node still:\n%s%s", r.out, r.talk)
+			}
+			return nil
+		})
 		l.run(t, "lab", "start", "x1") // there is nothing to wait for
 		l.awaitSpare(t, "x1")
 		l.awaitMembers(t, three)
