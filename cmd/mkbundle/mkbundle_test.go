@@ -329,3 +329,14 @@ func list(t *testing.T, path ...string) []string {
 	}
 	return names
 }
+
+// TestOtherProcessors: parts that were built for new ones do not run on old ones.
+func TestOtherProcessors(t *testing.T) {
+	t.Setenv("GOARCH", "amd64")
+	t.Setenv("GOAMD64", "v3")
+	before := testWorkshop(t).goes
+	t.Setenv("GOAMD64", "v1")
+	if testWorkshop(t).goes == before {
+		t.Errorf("both builds have the key %q", before)
+	}
+}

@@ -25,7 +25,7 @@ type workshop struct {
 	out  string // the bundle: manifest.json, bin, images
 	keys string // one file a part: the key it was built for, and its SHA-256
 	work string // unfinished files; emptied at the start
-	goes string // the Go version and platform, part of every key
+	goes string // the Go version, and for which platform and processors it builds: part of every key
 
 	steps, step, built int
 }
@@ -38,7 +38,7 @@ type job struct {
 }
 
 func openWorkshop(ctx context.Context, out string) (*workshop, error) {
-	goes, err := output(ctx, ".", "go", "version")
+	goes, err := output(ctx, ".", "go", "env", "GOVERSION", "GOOS", "GOARCH", "GOAMD64", "GOARM64", "GOEXPERIMENT", "GOFIPS140")
 	if err != nil {
 		return nil, err
 	}
