@@ -468,3 +468,14 @@ func askRaw(t *testing.T, h http.Handler, request string) (said string, after ti
 	data, _ := io.ReadAll(theirs) // the time tells why it has ended
 	return string(data), time.Since(begin)
 }
+
+// TestLongRequestOfAStranger: it is refused before its token is looked at, so this server needs no register.
+func TestLongRequestOfAStranger(t *testing.T) {
+	mux, w := http.NewServeMux(), httptest.NewRecorder()
+	new(server).joinAPI(mux)
+	endless := strings.NewReader(`{"name": "` + strings.Repeat("x", 64<<10))
+	mux.ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), http.MethodPost, membership.JoinPath, endless))
+	if w.Code != http.StatusBadRequest || !strings.Contains(w.Body.String(), "too large") {
+		t.Errorf("it answers %d: %s", w.Code, w.Body)
+	}
+}
