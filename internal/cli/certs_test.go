@@ -218,6 +218,12 @@ func TestRotationIsGuarded(t *testing.T) {
 				e.Members = append(e.Members, cluster.EtcdMember{ID: "b2", Name: "b", ClientURLs: []string{"https://b:2379"}}, cluster.EtcdMember{ID: "c3", Name: "c", ClientURLs: []string{"https://c:2379"}})
 			}
 		}, "", 0},
+		{"somebody else's etcd has no quorum", 3, func(spec *cluster.Spec, r []cluster.NodeReport) {
+			theirEtcd(spec, r)
+			for _, server := range r[:3] {
+				server.Status.External.Agrees, server.Status.External.Endpoints[0].Leader = false, ""
+			}
+		}, "takes no part", 0},
 		{"somebody else's etcd, and a worker is not ready", 3, func(spec *cluster.Spec, r []cluster.NodeReport) {
 			theirEtcd(spec, r)
 			r[3].Status.Ready = false
