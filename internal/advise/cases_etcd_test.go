@@ -121,37 +121,37 @@ func spaceScenes() []scene {
 	return []scene{
 		{name: "an alarm of space", change: func(w *world) {
 			size(2*gib, 2*gib-mib)(w)
-			alarm(alarmNoSpace, idOf("cp2"))(w)
+			alarm(cluster.AlarmNoSpace, idOf("cp2"))(w)
 			w.phase("cp1", phaseBackoff, "kube-controller-manager", "kube-scheduler")
 			w.node("cp1").Leaders[0].Renewed = noon().Add(-time.Minute)
 		}, state: cluster.StateDegraded, want: []string{"critical etcd-nospace cp2"}},
 		{name: "an alarm of space nobody can check", change: func(w *world) {
-			alarm(alarmNoSpace, idOf("cp3"))(w)
+			alarm(cluster.AlarmNoSpace, idOf("cp3"))(w)
 			w.lose("cp3")
 		}, state: cluster.StateDegraded, want: []string{"critical etcd-nospace cp3", "warning node-unreachable cp3"}},
 		{name: "an alarm of damage", change: func(w *world) {
-			alarm(alarmCorrupt, idOf("cp3"))(w)
+			alarm(cluster.AlarmCorrupt, idOf("cp3"))(w)
 			for _, node := range []string{"cp1", "cp2", "cp3"} {
 				w.blockServer(node)
 				w.phase(node, phaseStarting, "endpoint")
 			}
 		}, state: cluster.StateDegraded, want: []string{"critical etcd-corrupt cp3"}},
-		{name: "an alarm of a damaged member that was removed", change: alarm(alarmCorrupt, "abcdef"), state: cluster.StateDegraded, want: []string{"critical etcd-corrupt"}},
+		{name: "an alarm of a damaged member that was removed", change: alarm(cluster.AlarmCorrupt, "abcdef"), state: cluster.StateDegraded, want: []string{"critical etcd-corrupt"}},
 		{name: "a damaged member that ends at each start", change: func(w *world) {
-			alarm(alarmCorrupt, idOf("cp3"))(w)
+			alarm(cluster.AlarmCorrupt, idOf("cp3"))(w)
 			w.silence("cp3")
 			w.phase("cp3", phaseBackoff, "etcd")
 		}, state: cluster.StateDegraded, want: []string{"critical etcd-corrupt cp3"}},
 		{name: "two full databases, one cure", change: func(w *world) {
-			alarm(alarmNoSpace, idOf("cp2"))(w)
-			alarm(alarmNoSpace, idOf("cp3"))(w)
+			alarm(cluster.AlarmNoSpace, idOf("cp2"))(w)
+			alarm(cluster.AlarmNoSpace, idOf("cp3"))(w)
 			size(2000*mib, 1900*mib)(w)
 		}, state: cluster.StateDegraded, want: []string{"critical etcd-nospace"}},
-		{name: "an alarm of damage nobody can place", change: alarm(alarmCorrupt, "0"), state: cluster.StateDegraded, want: []string{"critical etcd-corrupt"}},
+		{name: "an alarm of damage nobody can place", change: alarm(cluster.AlarmCorrupt, "0"), state: cluster.StateDegraded, want: []string{"critical etcd-corrupt"}},
 		{name: "both alarms", change: func(w *world) {
-			alarm(alarmCorrupt, idOf("cp3"))(w)
-			alarm(alarmNoSpace, idOf("cp2"))(w)
-			alarm(alarmNoSpace, idOf("cp2"))(w) // told once
+			alarm(cluster.AlarmCorrupt, idOf("cp3"))(w)
+			alarm(cluster.AlarmNoSpace, idOf("cp2"))(w)
+			alarm(cluster.AlarmNoSpace, idOf("cp2"))(w) // told once
 		}, state: cluster.StateDegraded, want: []string{"critical etcd-nospace cp2", "critical etcd-corrupt cp3"}},
 		{name: "near the quota", change: size(1700*mib, 1600*mib), state: cluster.StateDegraded, want: []string{"warning etcd-quota-near cp2"}},
 		{name: "near the quota and half empty", change: size(1700*mib, 16*mib), state: cluster.StateDegraded, want: []string{"warning etcd-quota-near cp2"}},

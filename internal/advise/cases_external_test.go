@@ -158,8 +158,8 @@ func externalMemberScenes() []scene {
 			})
 			w.lose("cp3")
 		}, state: cluster.StateDegraded, want: []string{"warning node-unreachable cp3"}},
-		{name: "external, full", external: 3, change: alarm(alarmNoSpace, idOf("m2")), state: cluster.StateDegraded, want: []string{"critical etcd-nospace"}},
-		{name: "external, damaged", external: 3, change: alarm(alarmCorrupt, idOf("m2")), state: cluster.StateDegraded, want: []string{"critical etcd-corrupt"}},
+		{name: "external, full", external: 3, change: alarm(cluster.AlarmNoSpace, idOf("m2")), state: cluster.StateDegraded, want: []string{"critical etcd-nospace"}},
+		{name: "external, damaged", external: 3, change: alarm(cluster.AlarmCorrupt, idOf("m2")), state: cluster.StateDegraded, want: []string{"critical etcd-corrupt"}},
 		{name: "external, nearly full", external: 3, change: func(w *world) {
 			w.eachEndpoint(2, func(s *cluster.EtcdStatus) { s.DBBytes, s.DBUsedBytes = 1900*mib, 1800*mib })
 		}, state: cluster.StateDegraded, want: []string{"warning etcd-quota-near"}},

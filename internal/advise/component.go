@@ -177,14 +177,14 @@ func (v *view) blocked(r cluster.NodeReport, c cluster.ComponentStatus) bool {
 // etcdBlocked tells whether the findings of members say all about a node's
 // etcd, which is not ready. They do not if its process ends by itself.
 func (v *view) etcdBlocked(r cluster.NodeReport, c cluster.ComponentStatus) bool {
-	for _, id := range v.alarmed(alarmCorrupt) {
+	for _, id := range v.alarmed(cluster.AlarmCorrupt) {
 		if v.nodeOfID(id) == r.Name {
 			return true // it compares itself with the others and ends
 		}
 	}
 	switch v.nodeFault(r) {
 	case faultNone, faultLagging:
-		return c.Phase != phaseBackoff && (len(v.alarmed(alarmCorrupt)) > 0 || !v.sum.Holds())
+		return c.Phase != phaseBackoff && (len(v.alarmed(cluster.AlarmCorrupt)) > 0 || !v.sum.Holds())
 	case faultSilent:
 		return c.Phase != phaseBackoff
 	default:
@@ -199,9 +199,9 @@ func (v *view) down(r cluster.NodeReport, need string) bool {
 		return !v.writable()
 	case etcd:
 		if !v.hasMember(r) { // it is on other machines
-			return !v.sum.Holds() || len(v.alarmed(alarmCorrupt)) > 0
+			return !v.sum.Holds() || len(v.alarmed(cluster.AlarmCorrupt)) > 0
 		}
-		if v.nodeFault(r) != faultNone || len(v.alarmed(alarmCorrupt)) > 0 {
+		if v.nodeFault(r) != faultNone || len(v.alarmed(cluster.AlarmCorrupt)) > 0 {
 			return true
 		}
 	case apiserver, endpoint:
@@ -215,7 +215,7 @@ func (v *view) down(r cluster.NodeReport, need string) bool {
 
 // writable tells whether etcd takes writes.
 func (v *view) writable() bool {
-	return v.sum.Holds() && len(v.alarmed(alarmNoSpace)) == 0 && len(v.alarmed(alarmCorrupt)) == 0
+	return v.sum.Holds() && len(v.alarmed(cluster.AlarmNoSpace)) == 0 && len(v.alarmed(cluster.AlarmCorrupt)) == 0
 }
 
 // noAPI tells whether there is an API server that does not work, or cannot be

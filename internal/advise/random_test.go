@@ -230,7 +230,7 @@ func happenToEtcd(r *rand.Rand, w *world, s *cluster.NodeStatus) {
 	case 6:
 		e.Learner = !e.Learner
 	case 7:
-		e.Alarms = append(e.Alarms, cluster.EtcdAlarm{Member: id(), Kind: []string{alarmNoSpace, alarmCorrupt, "NEW"}[r.IntN(3)]})
+		e.Alarms = append(e.Alarms, cluster.EtcdAlarm{Member: id(), Kind: []string{cluster.AlarmNoSpace, cluster.AlarmCorrupt, "NEW"}[r.IntN(3)]})
 	case 8:
 		e.DBBytes, e.DBUsedBytes = r.Int64N(3*gib), r.Int64N(3*gib)
 	case 9:

@@ -9,12 +9,6 @@ import (
 	"kuorum/internal/cluster"
 )
 
-// Kinds of etcd's alarms.
-const (
-	alarmNoSpace = "NOSPACE"
-	alarmCorrupt = "CORRUPT"
-)
-
 // Limits of etcd's database and of the disk below it.
 const (
 	quotaNearPercent = 80
@@ -59,7 +53,7 @@ func (v *view) alarmed(kind string) []string {
 
 func (v *view) alarms() []cluster.Finding {
 	all := v.noSpace()
-	for _, id := range v.alarmed(alarmCorrupt) {
+	for _, id := range v.alarmed(cluster.AlarmCorrupt) {
 		all = append(all, v.corrupt(id))
 	}
 	return all
@@ -68,7 +62,7 @@ func (v *view) alarms() []cluster.Finding {
 // noSpace is one finding however many members are full: one is enough to stop
 // all writes, and the cure is the same.
 func (v *view) noSpace() []cluster.Finding {
-	ids := v.alarmed(alarmNoSpace)
+	ids := v.alarmed(cluster.AlarmNoSpace)
 	if len(ids) == 0 {
 		return nil
 	}
@@ -134,7 +128,7 @@ func (v *view) nodeOfID(id string) string {
 
 // space is how full and how fragmented the databases are.
 func (v *view) space() []cluster.Finding {
-	if len(v.alarmed(alarmNoSpace)) > 0 {
+	if len(v.alarmed(cluster.AlarmNoSpace)) > 0 {
 		return nil // the others' files are as large, and the cure is the same
 	}
 	var all []cluster.Finding

@@ -96,7 +96,9 @@ func TestChooseMember(t *testing.T) {
 }
 
 func TestRemovalIsGuarded(t *testing.T) {
-	damage := func(e *advise.Etcd) { e.Alarms = []cluster.EtcdAlarm{{Kind: alarmCorrupt, Member: e.Members[0].ID}} }
+	damage := func(e *advise.Etcd) {
+		e.Alarms = []cluster.EtcdAlarm{{Kind: cluster.AlarmCorrupt, Member: e.Members[0].ID}}
+	}
 	for _, tc := range []struct {
 		name   string
 		change func(*advise.Etcd)

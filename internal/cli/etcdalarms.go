@@ -14,13 +14,9 @@ import (
 	"kuorum/internal/step"
 )
 
-const (
-	alarmNoSpace = "NOSPACE"
-	alarmCorrupt = "CORRUPT"
-	// disarmBelow is how full a database may be, in percent of its quota, so
-	// that the alarm does not come back with the next writes.
-	disarmBelow = 95
-)
+// disarmBelow is how full a database may be, in percent of its quota, so
+// that the alarm does not come back with the next writes.
+const disarmBelow = 95
 
 func (a *app) etcdAlarms() *cobra.Command {
 	w, output, disarm := &etcdWork{app: a, ask: "mend what caused the alarms, then to disarm them"}, "", false
@@ -112,16 +108,16 @@ func disarmable(e advise.Etcd) (mended []cluster.EtcdAlarm, refusal error) {
 	full := fullDatabases(e)
 	for _, alarm := range e.Alarms {
 		switch {
-		case alarm.Kind == alarmCorrupt && damaged(e, alarm.Member):
+		case alarm.Kind == cluster.AlarmCorrupt && damaged(e, alarm.Member):
 			return nil, &cluster.Problem{
-				What: fmt.Sprintf("refused to disarm %s of member %s: damaged data would be served, and spread", alarmCorrupt, alarm.Member),
+				What: fmt.Sprintf("refused to disarm %s of member %s: damaged data would be served, and spread", cluster.AlarmCorrupt, alarm.Member),
 				Why:  corruptWhy(e, alarm.Member),
 				Do:   "docs/findings.md, etcd-corrupt, has the steps",
 				Exit: cluster.ExitRefused,
 			}
-		case alarm.Kind == alarmNoSpace && len(full) > 0:
+		case alarm.Kind == cluster.AlarmNoSpace && len(full) > 0:
 			refusal = &cluster.Problem{
-				What: fmt.Sprintf("refused to disarm %s: not every database is below %d %% of its quota, and it would come back", alarmNoSpace, disarmBelow),
+				What: fmt.Sprintf("refused to disarm %s: not every database is below %d %% of its quota, and it would come back", cluster.AlarmNoSpace, disarmBelow),
 				Why:  strings.Join(full, "\n"),
 				Do:   "kuorum etcd compact --keep 0 && kuorum etcd defrag, then again; what else helps is in docs/findings.md, etcd-nospace",
 				Exit: cluster.ExitRefused,

@@ -107,7 +107,7 @@ func guardRemoval(e advise.Etcd, m advise.Member) error {
 			Do:   "kuorum down removes a whole lab", Exit: cluster.ExitRefused,
 		}
 	}
-	sound := slices.DeleteFunc(slices.Clone(e.Members), func(voter advise.Member) bool { return voter.Learner || corrupt(e, voter) })
+	sound := slices.DeleteFunc(slices.Clone(e.Members), func(voter advise.Member) bool { return voter.Learner || cluster.Damaged(voter.ID, e.Alarms) })
 	if len(sound) == 1 && sound[0].ID == m.ID {
 		return &cluster.Problem{
 			What: "refused to remove " + m.Label + ": only voters with damaged data would be left",
@@ -117,11 +117,6 @@ func guardRemoval(e advise.Etcd, m advise.Member) error {
 	return cluster.GuardQuorum("remove "+m.Label, before, after)
 }
 
-// corrupt tells whether an alarm names this member's data as damaged.
-func corrupt(e advise.Etcd, m advise.Member) bool {
-	return slices.ContainsFunc(e.Alarms, func(a cluster.EtcdAlarm) bool { return a.Kind == alarmCorrupt && a.Member == m.ID })
-}
-
 // heirOf is the member that is to lead when the leader goes: else there would
 // be an election, and no writes meanwhile.
 func heirOf(e advise.Etcd, m advise.Member) (advise.Member, bool) {
@@ -129,7 +124,7 @@ func heirOf(e advise.Etcd, m advise.Member) (advise.Member, bool) {
 		return advise.Member{}, false
 	}
 	i := slices.IndexFunc(e.Members, func(other advise.Member) bool {
-		return other.State == advise.MemberFollower && !other.Stopping && !corrupt(e, other)
+		return other.State == advise.MemberFollower && !other.Stopping && !cluster.Damaged(other.ID, e.Alarms)
 	})
 	if i < 0 {
 		return advise.Member{}, false

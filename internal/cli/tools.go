@@ -254,7 +254,7 @@ func worth(m lab.MachineStatus) (d doubt, applied uint64) {
 	switch e := m.Agent.Etcd; {
 	case e.Error != "":
 		return memberDown, 0
-	case slices.Contains(e.Alarms, cluster.EtcdAlarm{Member: e.ID, Kind: alarmCorrupt}):
+	case cluster.Damaged(e.ID, e.Alarms):
 		return memberCorrupt, e.AppliedIndex
 	case e.Leader == "":
 		return memberLeaderless, e.AppliedIndex

@@ -121,6 +121,17 @@ type EtcdAlarm struct {
 	Kind   string `json:"kind"`   // NOSPACE or CORRUPT
 }
 
+// Kinds of an EtcdAlarm.
+const (
+	AlarmNoSpace = "NOSPACE" // a database has reached its quota
+	AlarmCorrupt = "CORRUPT" // a member's data differ from those of the others
+)
+
+// Damaged tells whether an AlarmCorrupt names the member of that ID.
+func Damaged(id string, alarms []EtcdAlarm) bool {
+	return slices.Contains(alarms, EtcdAlarm{Member: id, Kind: AlarmCorrupt})
+}
+
 // EtcdMember is one entry of a member list.
 type EtcdMember struct {
 	ID       string   `json:"id"`

@@ -105,7 +105,7 @@ func inLists(statuses map[string]cluster.EtcdStatus, known map[string]bool) []st
 			}
 		}
 		for _, a := range s.Alarms {
-			if a.Kind == "CORRUPT" {
+			if a.Kind == cluster.AlarmCorrupt {
 				found[fmt.Sprintf("member %s: its data is not that of the others", a.Member)] = true
 			}
 		}

@@ -73,13 +73,13 @@ func TestReplaceable(t *testing.T) {
 		"all vote":              {three, "", "", ""},
 		"it is the new one":     {[]cluster.EtcdMember{three[0], member("2", true)}, "", "", ""},
 		"another one is new":    {[]cluster.EtcdMember{three[0], member("3", true)}, "", "", "3 is new itself"},
-		"it is damaged":         {three, alarmCorrupt, "2", ""},
-		"and another one":       {three, alarmCorrupt, "2 3", ""},
-		"one that has gone was": {three, alarmCorrupt, "4", ""},
-		"only another one is":   {three, alarmCorrupt, "3", "it is 3 that is damaged"},
-		"nobody knows which is": {three, alarmCorrupt, "0", "which is wrong is not known"},
-		"nor which of two":      {three[:2], alarmCorrupt, "0", ""},
-		"the database is full":  {three, alarmNoSpace, "2", "database is full"},
+		"it is damaged":         {three, cluster.AlarmCorrupt, "2", ""},
+		"and another one":       {three, cluster.AlarmCorrupt, "2 3", ""},
+		"one that has gone was": {three, cluster.AlarmCorrupt, "4", ""},
+		"only another one is":   {three, cluster.AlarmCorrupt, "3", "it is 3 that is damaged"},
+		"nobody knows which is": {three, cluster.AlarmCorrupt, "0", "which is wrong is not known"},
+		"nor which of two":      {three[:2], cluster.AlarmCorrupt, "0", ""},
+		"the database is full":  {three, cluster.AlarmNoSpace, "2", "database is full"},
 	} {
 		var alarms []cluster.EtcdAlarm
 		for id := range strings.FieldsSeq(tc.of) {
@@ -93,7 +93,7 @@ func TestReplaceable(t *testing.T) {
 		}
 	}
 	// While a voter is missing no other is replaced: the two would wait for each other.
-	must(t, replaceable(node("2"), Removed{Before: well.After, After: well.After}, three, []cluster.EtcdAlarm{{Member: "3", Kind: alarmCorrupt}}))
+	must(t, replaceable(node("2"), Removed{Before: well.After, After: well.After}, three, []cluster.EtcdAlarm{{Member: "3", Kind: cluster.AlarmCorrupt}}))
 }
 
 func TestInitialCluster(t *testing.T) {

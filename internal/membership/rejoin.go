@@ -22,12 +22,8 @@ import (
 	"kuorum/internal/host"
 )
 
-// Alarms of etcd.
-const (
-	alarmCorrupt = "CORRUPT"
-	alarmNoSpace = "NOSPACE"
-	someMember   = "0" // whom CORRUPT names when no majority has the same data
-)
+// someMember is whom CORRUPT names when no majority has the same data.
+const someMember = "0"
 
 // Rejoin gives a node of the cluster a new member in place of its own, whose
 // data it has lost or cannot trust: the old one is removed, a learner is added,
@@ -150,13 +146,9 @@ func noOtherRebuilds(spec *cluster.Spec, node cluster.Node, reports []cluster.No
 func isWell(node cluster.Node, voters []cluster.Voter, reports []cluster.NodeReport) bool {
 	suspect := slices.ContainsFunc(reports, func(r cluster.NodeReport) bool {
 		return r.Name == node.Name && r.Status != nil && r.Status.Etcd != nil &&
-			(damaged(r.Status.Etcd.ID, r.Status.Etcd.Alarms) || damaged(someMember, r.Status.Etcd.Alarms))
+			(cluster.Damaged(r.Status.Etcd.ID, r.Status.Etcd.Alarms) || cluster.Damaged(someMember, r.Status.Etcd.Alarms))
 	})
 	return !suspect && slices.ContainsFunc(voters, func(v cluster.Voter) bool { return v.Name == node.Name && v.Healthy })
-}
-
-func damaged(id string, alarms []cluster.EtcdAlarm) bool {
-	return slices.ContainsFunc(alarms, func(a cluster.EtcdAlarm) bool { return a.Kind == alarmCorrupt && a.Member == id })
 }
 
 func (s *Service) mayReplace(ctx context.Context, node cluster.Node, sums Removed) error {
@@ -179,7 +171,7 @@ func replaceable(node cluster.Node, sums Removed, members []cluster.EtcdMember, 
 			return notReplaced(node, cmp.Or(m.Name, m.ID)+" is new itself, and has no vote yet", "kuorum etcd status, and again when it votes")
 		}
 	}
-	if slices.ContainsFunc(alarms, func(a cluster.EtcdAlarm) bool { return a.Kind == alarmNoSpace }) {
+	if slices.ContainsFunc(alarms, func(a cluster.EtcdAlarm) bool { return a.Kind == cluster.AlarmNoSpace }) {
 		return notReplaced(node, "etcd's database is full: the old one could be removed, and no new one added",
 			"kuorum etcd status says how to make room; then again. Only if its member is down or damaged, and so in the way of that: kuorum etcd remove "+node.Name+" first")
 	}
@@ -190,9 +182,9 @@ func replaceable(node cluster.Node, sums Removed, members []cluster.EtcdMember, 
 // Where etcd does not know which one is damaged, a new member might take the wrong data and make them a majority's, unless there is just
 // one other: who gives the order has chosen that.
 func mendsDamage(node cluster.Node, sums Removed, members []cluster.EtcdMember, alarms []cluster.EtcdAlarm) error {
-	named := func(m cluster.EtcdMember) bool { return damaged(m.ID, alarms) }
+	named := func(m cluster.EtcdMember) bool { return cluster.Damaged(m.ID, alarms) }
 	others := slices.DeleteFunc(slices.Clone(members), func(m cluster.EtcdMember) bool { return belongs(m, node) })
-	if damaged(someMember, alarms) && len(others) > 1 {
+	if cluster.Damaged(someMember, alarms) && len(others) > 1 {
 		return notReplaced(node, "etcd's members have different data, and which is wrong is not known", "docs/findings.md, etcd-corrupt, has the steps")
 	}
 	well := sums.After.Healthy < sums.Before.Healthy && !slices.ContainsFunc(members, func(m cluster.EtcdMember) bool { return belongs(m, node) && named(m) })
@@ -222,7 +214,7 @@ func (s *Service) disarmRemoved(ctx context.Context) error {
 		return err
 	}
 	for _, a := range alarms {
-		if a.Kind == alarmCorrupt && !listed[a.Member] {
+		if a.Kind == cluster.AlarmCorrupt && !listed[a.Member] {
 			err = errors.Join(err, s.Etcd.Disarm(ctx, a))
 		}
 	}

@@ -216,7 +216,7 @@ func TestRebuildsAtTwoServers(t *testing.T) {
 				all.Members = append(all.Members, cluster.EtcdMember{ID: n.Name, Name: n.Name, PeerURLs: []string{peerURL(n)}})
 			}
 			for id := range strings.FieldsSeq(tc.damaged) {
-				all.Alarms = append(all.Alarms, cluster.EtcdAlarm{Member: id, Kind: alarmCorrupt})
+				all.Alarms = append(all.Alarms, cluster.EtcdAlarm{Member: id, Kind: cluster.AlarmCorrupt})
 			}
 			for _, n := range voters {
 				member := all
