@@ -38,9 +38,11 @@ down: build ## end that cluster and remove every trace of it
 
 test: needs bundle build lint unit lab smoke ## everything that must pass, from a fresh clone
 
+# With these flags flanneld's tests reuse what the bundle's build has compiled.
 unit: ## test without a cluster; no root needed
 	GOGC=400 $(go) test -count=1 -timeout=5m ./...
 	$(go) -C test/conformance test -count=1 .
+	$(go) -C upstream/flannel test -count=1 -trimpath -vet=off .
 
 lab: ## test with real clusters, as root
 	$(go) run ./cmd/mkbundle needs tests

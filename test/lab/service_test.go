@@ -235,6 +235,7 @@ func TestPodNetworkHeals(t *testing.T) {
 	for _, damage := range []string{
 		"ip link delete flannel.1",
 		"ip route flush dev flannel.1 proto boot",
+		"ip address flush dev flannel.1",
 		"ip neighbour flush dev flannel.1 nud permanent",
 		"nft flush ruleset",
 		"rm /etc/cni/net.d/00-kuorum.conflist",
@@ -253,9 +254,9 @@ func TestPodNetworkHeals(t *testing.T) {
 					}
 				}
 				// Nothing is left to be mended, also where packets find another way.
-				links := l.on(t, "cp2", "sh", "-c", "ip route show dev flannel.1 | grep -c via; ip neighbour show dev flannel.1 nud permanent | wc -l; ls /etc/cni/net.d; ip -o address show dev lo | grep -c 169.254.20.10; cat /proc/sys/net/ipv4/ip_forward")
-				if got, want := strings.Fields(links), []string{"2", "2", "00-kuorum.conflist", "1", "1"}; !slices.Equal(got, want) {
-					return fmt.Errorf("routes, neighbours, the CNI configuration, the DNS address and forwarding are %v, want %v", got, want)
+				links := l.on(t, "cp2", "sh", "-c", "ip route show dev flannel.1 | grep -c via; ip neighbour show dev flannel.1 nud permanent | wc -l; ls /etc/cni/net.d; ip -o address show dev lo | grep -c 169.254.20.10; cat /proc/sys/net/ipv4/ip_forward; ip -4 -o address show dev flannel.1 | wc -l")
+				if got, want := strings.Fields(links), []string{"2", "2", "00-kuorum.conflist", "1", "1", "1"}; !slices.Equal(got, want) {
+					return fmt.Errorf("routes, neighbours, the CNI configuration, the DNS address, forwarding and the link's address are %v, want %v", got, want)
 				}
 				if r := try(t, "-c", l.name, "lab", "console", "cp2", "--", "sh", "-c", chains); r.out != rules {
 					return fmt.Errorf("the rules are\n%s%s\nand were\n%s", r.out, r.talk, rules)
@@ -268,11 +269,11 @@ func TestPodNetworkHeals(t *testing.T) {
 }
 
 // TestPodsNeedNoControlPlane: they find and reach each other while no agent, API server or etcd does anything. A firewall that is
-// reloaded meanwhile does not cost them their way out.
+// reloaded meanwhile does not cost them their way out, also where flanneld has just started. Routes come back too.
 func TestPodsNeedNoControlPlane(t *testing.T) {
 	l := threeServers(t)
 	deployHello(t, l)
-	pod, flannel := l.podNetwork(t, "cp1"), l.pids(t, "cp3")["flannel"]
+	pod, flannel := l.podNetwork(t, "cp1"), l.on(t, "cp3", "pgrep", "-x", "flanneld")
 	reach := func() error { return pod.get(t.Context(), "hello.default.svc.cluster.local.", "80") }
 	eventually(t, left, reach)
 	t.Cleanup(func() {
@@ -282,24 +283,31 @@ func TestPodsNeedNoControlPlane(t *testing.T) {
 	for _, still := range []string{"cp1/agent", "cp2/agent", "cp1/kube-apiserver", "cp2/kube-apiserver", "cp3/kube-apiserver", "cp1/etcd", "cp2/etcd", "cp3/etcd"} {
 		l.run(t, "fault", "pause", still)
 	}
-	l.on(t, "cp3", "nft", "delete", "table", "ip", "flannel-ipv4") // not on cp2, whose agent may not have seen it since TestPodNetworkHeals
-	patiently(t, 15*time.Second, func() error {
-		if err := reach(); err != nil {
-			t.Errorf("a pod does not reach its Service: %v", err)
-		}
-		if r := l.tryOn(t, "cp3", "nft", "list", "chain", "ip", "flannel-ipv4", "postrtg"); !strings.Contains(r.out, "masquerade") {
-			return fmt.Errorf("flannel's rules are %s%s", r.out, r.talk)
-		}
-		return nil
-	})
-	l.run(t, "fault", "pause", "cp3/agent")
-	for range 30 { // each of three pods has its turn
+	reaches := func() {
 		if err := reach(); err != nil {
 			t.Fatalf("a pod does not reach its Service: %v", err)
 		}
 	}
-	l.run(t, "fault", "heal", "--all")
-	if now := l.pids(t, "cp3")["flannel"]; now != flannel {
+	mended := func(damage, whole string, meanwhile func()) { // not on cp2, whose agent may not have seen the table since TestPodNetworkHeals
+		t.Helper()
+		l.on(t, "cp3", "sh", "-c", damage)
+		patiently(t, 15*time.Second, func() error {
+			meanwhile()
+			if r := l.tryOn(t, "cp3", "sh", "-c", whole); r.code != 0 {
+				return fmt.Errorf("after %q this fails: %s\n%s", damage, whole, r.talk)
+			}
+			return nil
+		})
+	}
+	const reload, masquerades = "nft delete table ip flannel-ipv4", "nft list chain ip flannel-ipv4 postrtg | grep masquerade"
+	mended(reload, masquerades, reaches)
+	mended("ip route flush dev flannel.1 proto boot", "ip route show dev flannel.1 | grep -c via | grep -x 2", func() {})
+	if now := l.on(t, "cp3", "pgrep", "-x", "flanneld"); now != flannel {
 		t.Error("flannel was started anew, which ends its tunnel where the kernel has no WireGuard")
+	}
+	mended(reload+"; pkill -KILL -x flanneld", masquerades, reaches)
+	l.run(t, "fault", "pause", "cp3/agent")
+	for range 30 { // each of three pods has its turn
+		reaches()
 	}
 }

@@ -28,8 +28,21 @@ const plain = `table inet watch {
 }
 `
 
+// leased is a Node of that name, with that address and key.
+const leased = `---
+apiVersion: v1
+kind: Node
+metadata:
+  name: %s
+  annotations:
+    flannel.alpha.coreos.com/kube-subnet-manager: "true"
+    flannel.alpha.coreos.com/backend-type: wireguard
+    flannel.alpha.coreos.com/public-ip: %q
+    flannel.alpha.coreos.com/backend-data: %q
+`
+
 // TestWireGuard: what pods of different machines send each other is encrypted, and goes on when the
-// link is removed, or its process dies.
+// link is removed, or its process dies. A Node with a false lease does not disturb it.
 func TestWireGuard(t *testing.T) {
 	afterShared(t)
 	file := fileOf(t, encrypted)
@@ -56,6 +69,22 @@ func TestWireGuard(t *testing.T) {
 	}
 	l.on(t, "cp1", "sh", "-c", "printf '%s' \"$1\" | nft -f -", "sh", plain)
 	reach(t)
+	t.Run("false leases", func(t *testing.T) {
+		flannel := l.pids(t, "cp1")["flannel"]
+		key := l.kubectl(t, "get", "node", "w1", "-o", `jsonpath={.metadata.annotations.flannel\.alpha\.coreos\.com/backend-data}`)
+		l.kubectl(t, "create", "-f", fileOf(t, fmt.Sprintf(leased, "garbled", "::1", key)+fmt.Sprintf(leased, "clone", "198.18.0.200", key)))
+		for _, says := range []string{`"garbled" is not followed: its public-ip`, `"clone" is not followed: it has the key of node "w1"`} {
+			eventually(t, 15*time.Second, func() error {
+				if log := l.run(t, "logs", "cp1", "flannel"); !strings.Contains(log, says) {
+					return fmt.Errorf("flannel does not say that %s:\n%s", says, log)
+				}
+				return nil
+			})
+		}
+		if reach(t); l.pids(t, "cp1")["flannel"] != flannel {
+			t.Error("flannel was started anew")
+		}
+	})
 	for _, damage := range []string{"ip link delete flannel-wg", "ip route flush dev flannel-wg", "pkill -9 flanneld"} {
 		t.Run(damage, func(t *testing.T) {
 			begun := time.Now()

@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"os"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -18,8 +19,6 @@ import (
 	"github.com/flannel-io/flannel/pkg/ipmatch"
 	"github.com/flannel-io/flannel/pkg/lease"
 	"github.com/flannel-io/flannel/pkg/subnet"
-	"github.com/flannel-io/flannel/pkg/subnet/kube"
-	"github.com/flannel-io/flannel/pkg/trafficmngr/nftables"
 	"github.com/vishvananda/netlink"
 	v1 "k8s.io/api/core/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
@@ -32,17 +31,11 @@ import (
 const (
 	firstRetry = 250 * time.Millisecond
 	lastRetry  = 2 * time.Second
-	// syncLimit bounds one attempt to list the nodes: upstream's informer
-	// backs off to 30 s when the API server goes away under it, a fresh one
-	// does not.
-	syncLimit = 10 * time.Second
 	// keepEvery is how often the nftables rules are written again, in case a
-	// firewall was reloaded and flushed them, and the lease is looked at.
+	// firewall was reloaded and flushed them, and all leases are read anew.
 	keepEvery = time.Minute
 	// lookEvery is how often the link and the ways to other machines are looked at.
 	lookEvery = 3 * time.Second
-
-	annotations = "flannel.alpha.coreos.com"
 )
 
 // daemon is one run of flanneld.
@@ -50,33 +43,44 @@ type daemon struct {
 	options
 	network *subnet.Config
 	client  kubernetes.Interface
+	nodes   nodes
+	outside *backend.ExternalInterface // as the backend was told of it
 	ready   atomic.Bool
-	rewrite chan os.Signal // somebody has seen that the rules are gone
+
+	lease   atomic.Pointer[lease.Lease] // that the rules are for; nil: none yet
+	writing sync.Mutex                  // so that rules of an earlier lease are not the last
+	rewrite chan os.Signal              // somebody has seen that the rules are gone
 }
 
 // run brings the network up and keeps it until ctx ends. The process must end with it: what upstream has begun
 // goes on, and is not waited for, since some of that never ends.
 func (d *daemon) run(ctx context.Context) error {
 	var (
-		nodes subnet.Manager
-		pods  backend.Network
+		pods    backend.Network
+		version string // of the first list of Nodes
 	)
+	d.lease.Store(d.earlierLease())
+	go d.keepRules(ctx)
 	steps := []step{
 		{"reach the API server", d.reachAPI},
-		{"list the nodes", func(ctx context.Context) (err error) {
-			nodes, err = d.listNodes(ctx)
-			return err
-		}},
 		{"find this node's pod CIDR", d.awaitPodCIDR},
 		{"register the pod network", func(ctx context.Context) (err error) {
-			pods, err = d.register(ctx, nodes)
+			pods, err = d.register(ctx)
+			return err
+		}},
+		{"list the nodes", func(ctx context.Context) (err error) {
+			d.nodes.peers.own = peer{name: d.node, lease: pods.Lease()}
+			version, err = d.listNodes(ctx, "0")
 			return err
 		}},
 		{"refuse packets for pods that are gone", func(context.Context) error { return d.refuseStray(pods.Lease()) }},
-		{"write the nftables rules", func(ctx context.Context) error { return d.writeRules(ctx, pods.Lease()) }},
+		{"write the nftables rules", func(ctx context.Context) error {
+			d.lease.Store(pods.Lease())
+			return d.writeRules(ctx)
+		}},
 		{"write the subnet file", func(context.Context) error {
 			l := pods.Lease()
-			return nodes.HandleSubnetFile(d.subnetFile, d.network, d.masquerade, l.Subnet, l.IPv6Subnet, pods.MTU())
+			return d.nodes.HandleSubnetFile(d.subnetFile, d.network, d.masquerade, l.Subnet, l.IPv6Subnet, pods.MTU())
 		}},
 	}
 	for _, s := range steps {
@@ -89,61 +93,62 @@ func (d *daemon) run(ctx context.Context) error {
 		defer close(over)
 		pods.Run(ctx)
 	}()
+	go d.followNodes(ctx, version)
 	done := step{"tell the API server that the network is up", func(ctx context.Context) error {
-		return nodes.CompleteLease(ctx, pods.Lease(), new(sync.WaitGroup))
+		return d.nodes.CompleteLease(ctx, pods.Lease(), new(sync.WaitGroup))
 	}}
-	if err := done.retry(ctx); err != nil {
-		return err
-	}
+	go func() { _ = done.retry(ctx) }() // it is up also while etcd takes no writes
 	d.ready.Store(true)
 	return d.keep(ctx, pods.Lease(), over)
 }
 
-// keep writes the rules again and again until ctx ends, the backend gives up,
-// the lease is no longer what it was, or somebody has removed what leads to other
-// machines. Then only making all of it anew helps, which the next process does.
+// keep mends the ways to other machines until ctx ends, the backend gives up, the node has another pod CIDR, or
+// somebody has damaged the link. Then only making all of it anew helps, which the next process does.
 func (d *daemon) keep(ctx context.Context, l *lease.Lease, over <-chan struct{}) error {
 	tick, look := time.NewTicker(keepEvery), time.NewTicker(lookEvery)
 	defer tick.Stop()
 	defer look.Stop()
-	ways, err := waysOf(d.network)
+	ways, err := waysOf(d.network, l)
+	for err == nil {
+		select {
+		case <-ctx.Done():
+			err = ctx.Err()
+		case <-over:
+			err = errors.New("the backend stopped by itself")
+		case <-look.C:
+			err = d.mend(ways)
+		case <-tick.C:
+			err = d.checkLease(ctx, l)
+		}
+	}
+	return err
+}
+
+// mend fails where another process would do better. That is so for a way that vxlan does not make: it can follow any lease
+// that peers admit, but tries for minutes to remove what is gone already. With host-gw a machine may be out of reach.
+func (d *daemon) mend(ways *ways) error {
+	have, err := ways.look()
+	if errors.Is(err, netlink.ErrDumpInterrupted) { // pods come and go
+		return nil
+	}
 	if err != nil {
 		return err
 	}
-	for {
-		select {
-		case <-ctx.Done():
-			return ctx.Err()
-		case <-over:
-			return errors.New("the backend stopped by itself")
-		case <-look.C:
-			have, err := ways.look()
-			if err == nil {
-				err = ways.check(have, func() (subnets, error) { return d.others(ctx) })
-			}
-			if err != nil {
-				return err
-			}
-		case <-d.rewrite:
-			d.rewriteRules(ctx, l)
-		case <-tick.C:
-			ways.forget()
-			d.rewriteRules(ctx, l)
-			if err := d.checkLease(ctx, l); err != nil {
-				return err
-			}
-		}
+	lost := d.nodes.peers.mend(have)
+	if lost == nil {
+		return nil
 	}
+	if d.network.BackendType == vxlanType {
+		return fmt.Errorf("the backend makes no way to the pods of %s", strings.Join(lost, ", "))
+	}
+	if link, err := ip.GetInterfaceByIP(d.outside.IfaceAddr); err == nil && link.Index != d.outside.Iface.Index {
+		return fmt.Errorf("%s is on another link now, %s", d.outside.IfaceAddr, link.Name)
+	}
+	return nil
 }
 
-func (d *daemon) rewriteRules(ctx context.Context, l *lease.Lease) {
-	if err := d.writeRules(ctx, l); err != nil {
-		klog.Errorf("cannot write the nftables rules again: %v", err)
-	}
-}
-
-// checkLease notices that the Node object was deleted and made anew: without
-// flannel's annotations, the other machines would have no route to this one.
+// checkLease notices that the Node object was deleted and made anew, and puts annotations right that somebody has changed:
+// the other machines would have no route to this one.
 // An API server that does not answer is no reason to stop. While there is no Node object
 // the others have no way to this one's pods, and it is not ready.
 func (d *daemon) checkLease(ctx context.Context, l *lease.Lease) error {
@@ -156,7 +161,7 @@ func (d *daemon) checkLease(ctx context.Context, l *lease.Lease) error {
 	if err != nil || node.Spec.PodCIDR == "" {
 		return nil
 	}
-	if node.Annotations[annotations+"/kube-subnet-manager"] != "true" {
+	if !registered(node) {
 		return fmt.Errorf("node %q has lost its lease", d.node)
 	}
 	ranges := append([]string{node.Spec.PodCIDR}, node.Spec.PodCIDRs...)
@@ -165,6 +170,9 @@ func (d *daemon) checkLease(ctx context.Context, l *lease.Lease) error {
 	}
 	if d.network.EnableIPv6 && !slices.Contains(ranges, l.IPv6Subnet.String()) {
 		return fmt.Errorf("node %q has another pod CIDR than %s", d.node, l.IPv6Subnet)
+	}
+	if _, err := d.nodes.AcquireLease(ctx, &l.Attrs); err != nil { // it writes only if something differs
+		klog.Warningf("cannot confirm the lease of node %q: %v", d.node, err)
 	}
 	d.ready.Store(true)
 	return nil
@@ -180,21 +188,6 @@ func (d *daemon) reachAPI(ctx context.Context) error {
 		return nil
 	}
 	return err
-}
-
-// listNodes starts upstream's subnet manager, which lives as long as ctx.
-func (d *daemon) listNodes(ctx context.Context) (subnet.Manager, error) {
-	ctx, cancel := context.WithCancel(ctx)
-	limit := time.AfterFunc(syncLimit, cancel)
-	nodes, err := kube.NewSubnetManager(ctx, "", d.kubeconfig, annotations, d.netConf, true)
-	if !limit.Stop() && err == nil {
-		err = context.DeadlineExceeded
-	}
-	if err != nil {
-		cancel()
-		return nil, err
-	}
-	return nodes, nil
 }
 
 // awaitPodCIDR waits until the controller-manager has given this node its pod
@@ -227,7 +220,7 @@ func (d *daemon) awaitPodCIDR(ctx context.Context) error {
 
 // register makes the backend's link and annotates the Node object. A link
 // that an earlier run left is taken over as it is.
-func (d *daemon) register(ctx context.Context, nodes subnet.Manager) (backend.Network, error) {
+func (d *daemon) register(ctx context.Context) (backend.Network, error) {
 	family, err := ipmatch.GetIPFamily(d.network.EnableIPv4, d.network.EnableIPv6)
 	if err != nil {
 		return nil, err
@@ -241,7 +234,8 @@ func (d *daemon) register(ctx context.Context, nodes subnet.Manager) (backend.Ne
 		return nil, err
 	}
 	link.Iface.MTU = min(link.Iface.MTU, d.mtu) // every backend reckons from it
-	b, err := backend.NewManager(ctx, nodes, link).GetBackend(d.network.BackendType)
+	d.outside = link
+	b, err := backend.NewManager(ctx, d.nodes, link).GetBackend(d.network.BackendType)
 	if err != nil {
 		return nil, err
 	}
@@ -274,24 +268,6 @@ func (d *daemon) refuseStray(l *lease.Lease) error {
 		}
 	}
 	return nil
-}
-
-// writeRules replaces flannel's own nftables tables in one transaction each;
-// connections do not notice.
-func (d *daemon) writeRules(ctx context.Context, l *lease.Lease) error {
-	rules := &nftables.NFTablesManager{}
-	if err := rules.Init(ctx); err != nil {
-		return err
-	}
-	rules.SetupAndEnsureForwardRules(ctx, d.network.Network, d.network.IPv6Network, 0)
-	if !d.masquerade {
-		return nil
-	}
-	// The previous networks are only asked for by the iptables manager.
-	return rules.SetupAndEnsureMasqRules(ctx,
-		d.network.Network, ip.IP4Net{}, ip.IP4Net{},
-		d.network.IPv6Network, ip.IP6Net{}, ip.IP6Net{},
-		l, 0, false)
 }
 
 // serveHealth answers /healthz until ctx ends.

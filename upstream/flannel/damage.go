@@ -1,21 +1,19 @@
 package main
 
 import (
-	"context"
 	"encoding/json"
 	"fmt"
 	"maps"
 	"net"
 	"slices"
-	"strings"
 	"syscall"
 	"time"
 
+	"github.com/flannel-io/flannel/pkg/lease"
 	"github.com/flannel-io/flannel/pkg/subnet"
 	"github.com/vishvananda/netlink"
 	"golang.zx2c4.com/wireguard/wgctrl"
 	"golang.zx2c4.com/wireguard/wgctrl/wgtypes"
-	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 )
 
 // subnets are machines' parts of the pod network, each as in "10.244.1.0/24", and where that machine is; an
@@ -25,25 +23,28 @@ type subnets map[string]string
 // has tells whether s leads to that subnet, at its machine.
 func (s subnets) has(subnet, machine string) bool {
 	at, known := s[subnet]
-	return known && (at == machine || at == "" || machine == "")
+	return known && (at == machine || at == "")
 }
 
-// ways lead to the pods of other machines: flannel makes them once, when it hears of a machine,
-// and does not look again.
+// leadTo tells whether s leads to all pods of a lease.
+func (s subnets) leadTo(l *lease.Lease) bool {
+	return s.has(l.Subnet.String(), l.Attrs.PublicIP.String()) && (!l.EnableIPv6 || s.has(l.IPv6Subnet.String(), l.Attrs.PublicIPv6.String()))
+}
+
+// ways lead to the pods of other machines.
 type ways struct {
-	links   map[int]string // of vxlan, by family; without a name there is none
-	pods    map[int]string // with WireGuard, by family: all pods' range, for which there is one route
-	good    subnets        // to which there were ways when the API was asked last, and none was missing; nil: never
-	missing []string       // at the last look; they may have been on their way
+	links map[int]string // of vxlan, by family; without a name there is none
+	pods  map[int]string // with WireGuard, by family: all pods' range, for which there is one route
+	own   identity
 }
 
-// waysOf are those that machines have in network.
-func waysOf(network *subnet.Config) (*ways, error) {
-	w := &ways{links: map[int]string{netlink.FAMILY_V4: ""}}
+// waysOf are those that the machine with that lease has in network.
+func waysOf(network *subnet.Config, own *lease.Lease) (*ways, error) {
+	w := &ways{links: map[int]string{netlink.FAMILY_V4: ""}, own: identityIn(own.Attrs.BackendData)}
 	if network.EnableIPv6 {
 		w.links[netlink.FAMILY_V6] = ""
 	}
-	if network.BackendType != "vxlan" {
+	if network.BackendType != vxlanType {
 		if network.BackendType == wireguardType {
 			w.pods = map[int]string{netlink.FAMILY_V4: network.Network.String()}
 		}
@@ -65,46 +66,11 @@ func waysOf(network *subnet.Config) (*ways, error) {
 	return w, nil
 }
 
-// check fails when somebody has removed a way, or the link, or when one leads to where its machine was before:
-// upstream does not follow a machine with two addresses that changes one of them. others are the subnets of the other
-// machines; they are asked for only when there are other ways than before, since machines come and go, and after
-// forget.
-func (w *ways) check(have subnets, others func() (subnets, error)) error {
-	if w.good != nil && maps.Equal(have, w.good) {
-		w.missing = nil
-		return nil
-	}
-	want, err := others()
-	if err != nil {
-		return nil //nolint:nilerr // an API server that does not answer is no reason to stop
-	}
-	// There may be more ways than machines: upstream leaves those that an earlier run has made.
-	before := w.missing
-	w.missing = nil
-	for s, machine := range want {
-		if !have.has(s, machine) {
-			w.missing = append(w.missing, s)
-		}
-	}
-	if len(w.missing) == 0 {
-		w.good = have
-		return nil
-	}
-	lost := slices.DeleteFunc(slices.Sorted(slices.Values(w.missing)), func(s string) bool { return !slices.Contains(before, s) })
-	if len(lost) == 0 {
-		return nil
-	}
-	return fmt.Errorf("the way to the pods of other machines is damaged: %s", strings.Join(lost, ", "))
-}
-
-// forget has the next check ask where the machines are.
-func (w *ways) forget() { w.good = nil }
-
-// look finds the subnets to which there are whole ways.
+// look finds the subnets to which there are whole ways. It fails when somebody has damaged a link.
 func (w *ways) look() (subnets, error) {
 	all := subnets{}
 	if w.pods != nil {
-		return lookAtPeers(w.pods)
+		return w.lookAtPeers()
 	}
 	for family, link := range w.links {
 		some, err := lookAt(family, link)
@@ -117,12 +83,12 @@ func (w *ways) look() (subnets, error) {
 }
 
 // lookAtPeers finds the subnets that WireGuard knows of, if packets come to it.
-func lookAtPeers(pods map[int]string) (subnets, error) {
+func (w *ways) lookAtPeers() (subnets, error) {
 	link, err := upLink(wireguardLink)
 	if err != nil {
 		return nil, err
 	}
-	for family, all := range pods {
+	for family, all := range w.pods {
 		routes, err := netlink.RouteList(link, family)
 		if err != nil {
 			return nil, fmt.Errorf("cannot list the routes of %s: %w", wireguardLink, err)
@@ -139,6 +105,9 @@ func lookAtPeers(pods map[int]string) (subnets, error) {
 	device, err := control.Device(wireguardLink)
 	if err != nil {
 		return nil, fmt.Errorf("cannot ask %s for its peers: %w", wireguardLink, err)
+	}
+	if device.PublicKey.String() != w.own.PublicKey || device.ListenPort != int(w.own.Port) {
+		return nil, fmt.Errorf("%s has another key or port than the other machines know", wireguardLink)
 	}
 	return peered(device.Peers, time.Now()), nil
 }
@@ -186,6 +155,9 @@ func lookAt(family int, name string) (subnets, error) {
 	if err != nil {
 		return nil, err
 	}
+	if own, err := netlink.AddrList(link, family); err == nil && !slices.ContainsFunc(own, func(a netlink.Addr) bool { return a.IP.IsGlobalUnicast() }) {
+		return nil, fmt.Errorf("the address of %s has gone", name)
+	}
 	routes, err := netlink.RouteList(link, family)
 	if err != nil {
 		return nil, fmt.Errorf("cannot list the routes of %s: %w", name, err)
@@ -228,29 +200,4 @@ func reached(routes []netlink.Route, neighbours []netlink.Neigh) subnets {
 		}
 	}
 	return found
-}
-
-// others are the subnets of the machines with a lease of this backend, but this one's.
-func (d *daemon) others(ctx context.Context) (subnets, error) {
-	ctx, cancel := context.WithTimeout(ctx, lastRetry)
-	defer cancel()
-	nodes, err := d.client.CoreV1().Nodes().List(ctx, metav1.ListOptions{ResourceVersion: "0"})
-	if err != nil {
-		return nil, err
-	}
-	all := subnets{}
-	for _, node := range nodes.Items {
-		leased := node.Annotations[annotations+"/kube-subnet-manager"] == "true" && node.Annotations[annotations+"/backend-type"] == d.network.BackendType
-		if d.network.EnableIPv6 && node.Annotations[annotations+"/public-ipv6"] == "" {
-			leased = false // upstream makes no way at all to a machine that has no IPv6 yet
-		}
-		if !leased || node.Name == d.node || node.Spec.PodCIDR == "" {
-			continue
-		}
-		all[node.Spec.PodCIDR] = node.Annotations[annotations+"/public-ip"]
-		if d.network.EnableIPv6 && len(node.Spec.PodCIDRs) > 1 {
-			all[node.Spec.PodCIDRs[1]] = node.Annotations[annotations+"/public-ipv6"]
-		}
-	}
-	return all, nil
 }

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"errors"
 	"maps"
 	"net"
 	"syscall"
@@ -49,76 +48,6 @@ func TestReached(t *testing.T) {
 		if got := reached(routes, tc.neighbours); !maps.Equal(got, tc.want) {
 			t.Errorf("%s: got %v, want %v", name, got, tc.want)
 		}
-	}
-}
-
-// TestCheck: only what is missing twice is damage.
-func TestCheck(t *testing.T) {
-	a, b, c := "10.244.1.0/24", "10.244.2.0/24", "10.244.3.0/24"
-	type look struct {
-		have, want []string // nil: the API does not answer, and must not be asked if never is set
-		never      bool
-		damaged    bool
-	}
-	for name, looks := range map[string][]look{
-		"whole":                    {{have: []string{a, b}, want: []string{a, b}}, {have: []string{a, b}, never: true}},
-		"a way of an earlier run":  {{have: []string{a, b}, want: []string{a}}, {have: []string{a, b}, never: true}, {have: []string{a, b}, never: true}},
-		"removed beside such one":  {{have: []string{a, b}, want: []string{a}}, {have: []string{b}, want: []string{a}}, {have: []string{b}, want: []string{a}, damaged: true}},
-		"none was made":            {{want: []string{a}}, {want: []string{a}, damaged: true}},
-		"machines come, in turn":   {{have: []string{a}, want: []string{a, b}}, {have: []string{a, b}, want: []string{a, b, c}}, {have: []string{a, b, c}, want: []string{a, b, c}}},
-		"a machine goes":           {{have: []string{a, b}, want: []string{a, b}}, {have: []string{a}, want: []string{a, b}}, {have: []string{a}, want: []string{a}}},
-		"the API does not answer":  {{have: []string{a}, want: []string{a}}, {}, {}, {want: []string{a}}, {want: []string{a}, damaged: true}},
-		"it comes back by itself":  {{have: []string{a}, want: []string{a}}, {want: []string{a}}, {have: []string{a}, never: true}, {want: []string{a}}},
-		"the only one of a lab":    {{want: []string{}}, {never: true}},
-		"all of them, and no more": {{have: []string{a, b, c}, want: []string{a, b, c}}, {have: []string{c}, want: []string{a, b, c}}, {have: []string{c}, want: []string{a, b, c}, damaged: true}},
-	} {
-		t.Run(name, func(t *testing.T) {
-			w := &ways{}
-			for i, l := range looks {
-				err := w.check(set(l.have), func() (subnets, error) {
-					if l.never {
-						t.Errorf("look %d asks the API", i)
-					}
-					if l.want == nil {
-						return nil, errors.New("no answer")
-					}
-					return set(l.want), nil
-				})
-				if (err != nil) != l.damaged {
-					t.Errorf("look %d: got %v, damaged is %v", i, err, l.damaged)
-				}
-			}
-		})
-	}
-}
-
-func set(of []string) subnets {
-	all := subnets{}
-	for _, s := range of {
-		all[s] = ""
-	}
-	return all
-}
-
-// TestMovedMachine: a way to where a machine was before is damage, once the API is asked again.
-func TestMovedMachine(t *testing.T) {
-	w := &ways{}
-	have, want := subnets{"10.244.1.0/24": "192.0.2.1"}, subnets{"10.244.1.0/24": "192.0.2.1"}
-	look := func() error { return w.check(have, func() (subnets, error) { return want, nil }) }
-	if err := look(); err != nil {
-		t.Fatal(err)
-	}
-	want = subnets{"10.244.1.0/24": "192.0.2.7"}
-	w.forget()
-	if err := look(); err != nil {
-		t.Errorf("it may be on its way: %v", err)
-	}
-	if err := look(); err == nil {
-		t.Error("pods of the machine that moved are looked for where it was")
-	}
-	have = want
-	if err := look(); err != nil {
-		t.Error(err)
 	}
 }
 

@@ -1,10 +1,8 @@
-// Command flanneld is flannel for a machine of kuorum. Everything that touches
-// the network is upstream's packages, untouched; only the main program is
-// ours, because upstream's links every cloud's SDK, gives up when the API
-// server is not there yet, and knows etcd as a store. This one takes the pod
-// network from a file and the leases from Node objects, masquerades through
-// nftables, and waits for as long as it takes. At SIGHUP it writes its rules again,
-// for which it needs no API server.
+// Command flanneld is flannel for a machine of kuorum. Its rules, vxlan and host-gw are upstream's packages, untouched.
+// WireGuard (ADR 0041) and the watch of Nodes (ADR 0070) are ours, and so is the main program, because upstream's links
+// every cloud's SDK, gives up when the API server is not there yet, and knows etcd as a store. This one takes the pod
+// network from a file and the leases from Node objects, masquerades through nftables, and waits for as long as it
+// takes. At SIGHUP it writes its rules again, for which it needs no API server.
 package main
 
 import (
@@ -97,7 +95,11 @@ func run(ctx context.Context, o options) error {
 		return fmt.Errorf("cannot set NODE_NAME: %w", err)
 	}
 	backend.Register(wireguardType, newWireguard)
-	d := &daemon{options: o, network: network, client: client, rewrite: make(chan os.Signal, 1)}
+	nodes, err := newNodes(ctx, o.kubeconfig, network)
+	if err != nil {
+		return fmt.Errorf("cannot make the subnet manager: %w", err)
+	}
+	d := &daemon{options: o, network: network, client: client, nodes: nodes, rewrite: make(chan os.Signal, 1)}
 	signal.Notify(d.rewrite, syscall.SIGHUP)
 	if o.health != "" {
 		if err := d.serveHealth(ctx); err != nil {

@@ -58,12 +58,6 @@ type wireguardSettings struct {
 	KeyFile    string
 }
 
-// identity is what the others must know of a machine.
-type identity struct {
-	PublicKey string
-	Port      uint16
-}
-
 func (w wireguard) RegisterNetwork(ctx context.Context, _ *sync.WaitGroup, network *subnet.Config) (backend.Network, error) {
 	settings := wireguardSettings{ListenPort: 51820, KeyFile: "/run/flannel/wgkey"}
 	if err := json.Unmarshal(network.Backend, &settings); err != nil {
@@ -92,7 +86,7 @@ func (t *tunnel) join(ctx context.Context, outside *backend.ExternalInterface, k
 	if err := t.control.ConfigureDevice(wireguardLink, wgtypes.Config{PrivateKey: &key, ListenPort: &listen}); err != nil {
 		return fmt.Errorf("cannot give %s its key: %w", wireguardLink, err)
 	}
-	data, err := json.Marshal(identity{key.PublicKey().String(), port})
+	data, err := json.Marshal(identity{PublicKey: key.PublicKey().String(), Port: port})
 	if err != nil {
 		return err
 	}
@@ -259,9 +253,6 @@ func (t *tunnel) Run(ctx context.Context) {
 			}
 		case some := <-events:
 			for _, e := range some {
-				if e.Lease.Attrs.BackendType != wireguardType {
-					continue
-				}
 				if err := t.heed(e); err != nil {
 					klog.Errorf("cannot follow a change of the machine with the pods %s: %v", e.Lease.Subnet, err)
 				}
@@ -296,9 +287,7 @@ func (t *tunnel) heed(e lease.Event) error {
 	}
 	if old, known := t.peers[where]; known && (e.Type == lease.EventRemoved || old != peer.PublicKey) {
 		delete(t.peers, where)
-		if !slices.Contains(slices.Collect(maps.Values(t.peers)), old) { // a machine may have come back by another name
-			changes = append(changes, wgtypes.PeerConfig{PublicKey: old, Remove: true})
-		}
+		changes = append(changes, wgtypes.PeerConfig{PublicKey: old, Remove: true})
 	}
 	if e.Type == lease.EventAdded {
 		changes = append(changes, peer)
@@ -308,10 +297,7 @@ func (t *tunnel) heed(e lease.Event) error {
 }
 
 func peerOf(l lease.Lease) (wgtypes.PeerConfig, error) {
-	var who identity
-	if err := json.Unmarshal(l.Attrs.BackendData, &who); err != nil {
-		return wgtypes.PeerConfig{}, fmt.Errorf("cannot read its key: %w", err)
-	}
+	who := identityIn(l.Attrs.BackendData)
 	key, err := wgtypes.ParseKey(who.PublicKey)
 	if err != nil {
 		return wgtypes.PeerConfig{}, fmt.Errorf("cannot read its key: %w", err)
