@@ -19,6 +19,7 @@ const (
 	clusterRoles = "/apis/rbac.authorization.k8s.io/v1/clusterroles/"
 	roleBindings = "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings/"
 	flowSchemas  = "/apis/flowcontrol.apiserver.k8s.io/v1/flowschemas/"
+	admissions   = "/apis/admissionregistration.k8s.io/v1/"
 )
 
 // SystemObjects are the permissions of the system's own parts that upstream's defaults do
@@ -57,6 +58,23 @@ func SystemObjects() []Object {
 			"priorityLevelConfiguration":{"name":"exempt"},"matchingPrecedence":100,"rules":[{"subjects":[{"kind":"User","user":{"name":"` + users.UserEndpoint + `"}}],
 			"resourceRules":[{"apiGroups":[""],"resources":["namespaces"],"namespaces":["default"],"verbs":["get"]},
 			{"apiGroups":[""],"resources":["events"],"namespaces":["default"],"verbs":["watch"]}]}]}}`},
+	}
+}
+
+// AdmissionObjects keep a kubelet from what NodeRestriction lets it do to its own Node (ADR 0070). A pod CIDR out of range
+// ends every controller-manager that starts; a finalizer keeps the Node of a removed machine, and that in the pods' network.
+// They name all versions, since for a single one the controller-manager would have the API's schemas built, to check types.
+func AdmissionObjects() []Object {
+	return []Object{
+		{admissions + "validatingadmissionpolicies/kuorum-nodes", `{"apiVersion":"admissionregistration.k8s.io/v1","kind":"ValidatingAdmissionPolicy","metadata":{"name":"kuorum-nodes"},"spec":{
+			"matchConstraints":{"resourceRules":[{"apiGroups":[""],"apiVersions":["*"],"operations":["CREATE","UPDATE"],"resources":["nodes","nodes/status"]}]},
+			"matchConditions":[{"name":"kubelets","expression":"'system:nodes' in request.userInfo.groups"}],"validations":[
+			{"expression":"object.?spec.?podCIDRs.orValue([]) == (oldObject == null ? [] : oldObject.?spec.?podCIDRs.orValue([]))",
+			"message":"a node may not choose its pod CIDR","reason":"Forbidden"},
+			{"expression":"object.metadata.?finalizers.orValue([]) == (oldObject == null ? [] : oldObject.metadata.?finalizers.orValue([]))",
+			"message":"a node may not change its finalizers","reason":"Forbidden"}]}}`},
+		{admissions + "validatingadmissionpolicybindings/kuorum-nodes", `{"apiVersion":"admissionregistration.k8s.io/v1","kind":"ValidatingAdmissionPolicyBinding",
+			"metadata":{"name":"kuorum-nodes"},"spec":{"policyName":"kuorum-nodes","validationActions":["Deny"]}}`},
 	}
 }
 

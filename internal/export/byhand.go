@@ -119,10 +119,10 @@ func (h handmade) Days() int {
 	return int((time.Duration(h.Spec.Spec.Certificates.Life) + day - 1) / day)
 }
 
-// roles are what kuorum's agents allow to parts that upstream's own roles do not cover.
+// roles are what kuorum's agents allow to parts that upstream's own roles do not cover, and what they forbid to nodes.
 func roles() []byte {
-	text := []byte("# Parts that upstream's own roles do not cover.\n")
-	for _, o := range component.SystemObjects() {
+	text := []byte("# Parts that upstream's own roles do not cover, and what nodes may not do.\n")
+	for _, o := range slices.Concat(component.SystemObjects(), component.AdmissionObjects()) {
 		object, err := yamljson.Marshal(json.RawMessage(o.Body))
 		if err != nil {
 			panic(fmt.Sprintf("%s is no object: %v", o.Path, err)) // component's tests have seen to it

@@ -308,7 +308,7 @@ func (a *Agent) applyObjects(ctx context.Context) error {
 		return nil //nolint:nilerr // ctx has ended
 	}
 	a.retry(ctx, "apply system objects", func(ctx context.Context) error {
-		return client.apply(ctx, slices.Concat(component.SystemObjects(), component.ElectionObjects(a.spec.Load()))...)
+		return client.apply(ctx, slices.Concat(component.SystemObjects(), component.ElectionObjects(a.spec.Load()), component.AdmissionObjects())...)
 	})
 	dns := func(ctx context.Context) error { return client.apply(ctx, component.DNSObjects(a.spec.Load())...) }
 	var beside sync.WaitGroup // it may fail for good: another Service can have taken its address

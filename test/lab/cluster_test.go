@@ -10,6 +10,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -241,6 +242,14 @@ func TestSecureFromTheStart(t *testing.T) {
 	}
 	if r := try(t, "-c", l.name, "kubectl", "--as=system:node:cp1", "--as-group=system:nodes", "get", "secrets", "-A"); r.code == 0 {
 		t.Error("a node may list all secrets")
+	}
+	for says, args := range map[string][]string{
+		"choose its pod CIDR":   {"--as=system:node:w9", "create", "-f", fileOf(t, "apiVersion: v1\nkind: Node\nmetadata: {name: w9}\nspec: {podCIDR: 198.18.0.8/29}\n")},
+		"change its finalizers": {"--as=system:node:cp1", "patch", "node", "cp1", "--patch", `{"metadata":{"finalizers":["example.org/stay"]}}`},
+	} {
+		if r := try(t, slices.Concat([]string{"-c", l.name, "kubectl", "--as-group=system:nodes"}, args, []string{"--dry-run=server"})...); !strings.Contains(r.talk, "may not "+says) {
+			t.Errorf("a node may %s: %s%s", says, r.out, r.talk)
+		}
 	}
 	for _, tls := range []string{"198.18.0.11:6444", "198.18.0.11:2379", "198.18.0.11:10250", "198.18.0.11:9443"} {
 		if r := try(t, "-c", l.name, "lab", "console", "cp2", "--", "curl", "-sk", "--max-time", "5", "--tls-max", "1.1", "https://"+tls); r.code == 0 {
