@@ -71,6 +71,7 @@ type echo struct {
 
 	last order
 	due  time.Time // to look whether to say it again; zero: never
+	said time.Time // by itself, last
 	mute bool      // until the router speaks: another one may have the addresses
 }
 
@@ -121,10 +122,11 @@ func (e *echo) repeat(now time.Time) error {
 		e.due, e.mute = now.Add(e.late()-ago), false
 		return nil
 	}
-	// Late itself, it was stopped with all of the machine.
-	e.mute = e.mute || now.Sub(e.due) > e.last.Interval || ago > patience || e.stopped()
+	// It may have stood still with all of the machine. No backup takes over within three intervals (RFC 9568 section 6.1).
+	e.mute = e.mute || min(ago, now.Sub(e.said)) >= 3*e.last.Interval || ago > patience || e.stopped()
 	if e.due = now.Add(e.last.Interval); e.mute {
 		return nil
 	}
+	e.said = now
 	return e.speak(e.last.Sent)
 }

@@ -87,6 +87,11 @@ func TestEchoEnds(t *testing.T) {
 	after("the router hangs", time.Minute, 10*ms, int(patience/interval)-1)
 	heard = now
 	after("it is back, and late", time.Second, 10*ms, 9)
+	after("all stand still, for less than backups wait", 240*ms, 240*ms, 1)
+	after("and then for as long", 300*ms, 300*ms, 0)
+	heard = now
+	after("the router has spoken", 100*ms, 10*ms, 0)
+	after("all stand still for a moment", 190*ms, 190*ms, 1)
 	heard = now
 	after("all stand still", time.Second, time.Second, 0)
 	after("and go on", time.Second, 10*ms, 0)
