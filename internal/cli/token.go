@@ -33,8 +33,11 @@ func (a *app) tokenCreate() *cobra.Command {
 		Use:   "create",
 		Short: "Make a token for one node, and print the line that joins it",
 		Long: `Makes a token and prints the whole command to run on the new machine. The token is
-good for one node of one role, until it expires; the cluster keeps a hash of it only. The line
-also pins the cluster's authority, so that the new machine cannot be led to another cluster.`,
+good for one node of one role at one address, until it expires; the cluster keeps a hash of it only.
+The line also pins the cluster's authority, so that the new machine cannot be led to another cluster.
+
+Other users of that machine can read the line while it runs. If there are any, write "--token -" in it,
+and give the token as input: that of a server gets the keys of the cluster.`,
 		Example: `  kuorum token create                       for a server
   kuorum token create --role worker --ttl 10m`,
 		Args: cobra.NoArgs,

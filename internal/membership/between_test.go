@@ -84,7 +84,7 @@ func TestVoterStays(t *testing.T) {
 		if err := end(); err != nil {
 			t.Errorf("%s: %v", what, err)
 		}
-		if _, _, err := w.service.Register.token(within(t), token, "cp1", cluster.RoleServer, time.Now()); err == nil {
+		if _, _, err := w.service.Register.token(within(t), Request{Token: token, Name: "cp1", Role: cluster.RoleServer}, time.Now()); err == nil {
 			t.Errorf("%s: its token still brings the authorities' keys", what)
 		}
 		if keys, urls := w.left(t); len(keys) != 0 || len(urls) != 1 || !cmp.Equal(w.now(t), w.spec) {
@@ -264,4 +264,21 @@ func TestVoterWithoutANodeIsInTheWay(t *testing.T) {
 	}
 	must(t, w.service.Register.Invited(within(t), r))
 	wants(t, err, cluster.ExitRefused, "voter "+id)
+}
+
+// TestTokenIsForOneAddress: who gives up and asks again would collect certificates for every address that is free.
+func TestTokenIsForOneAddress(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, 1)
+	w.livesAsLeader(t)
+	first, _ := w.asks(t, cluster.RoleWorker, "w7", "198.18.0.150")
+	for range 2 {
+		_, err := w.service.Join(within(t), first)
+		must(t, err)
+		must(t, w.service.Cancel(within(t), first))
+	}
+	second, _ := w.asks(t, cluster.RoleWorker, "w7", "198.18.0.151")
+	second.Token = first.Token
+	_, err := w.service.Join(within(t), second)
+	wants(t, err, cluster.ExitRefused, "it was used at 198.18.0.150")
 }

@@ -42,7 +42,7 @@ func TestAdmits(t *testing.T) {
 		{"without a hash", Token{Role: cluster.RoleWorker, Expires: fresh.Expires}, secret, "w1", cluster.RoleWorker, now, "its secret is wrong"},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			err := test.token.admits(test.shown, test.node, test.role, test.at)
+			err := test.token.admits(test.shown, cluster.Node{Name: test.node, Role: test.role}, test.at)
 			if test.says == "" && err != nil {
 				t.Error(err)
 			}

@@ -122,11 +122,9 @@ func TestTakeBackRestoresTheReplaced(t *testing.T) {
 	if n, _ := w.now(t).Node("w1"); n.Address != "198.18.0.150" {
 		t.Fatalf("got %+v", n)
 	}
-	again := r
-	again.Address = "198.18.0.151" // the same machine, at another address
-	_, err := w.service.Join(within(t), again)
+	_, err := w.service.Join(within(t), r) // it tries again
 	must(t, err)
-	must(t, w.service.Cancel(within(t), again))
+	must(t, w.service.Cancel(within(t), r))
 	if diff := cmp.Diff(w.spec, w.now(t)); diff != "" {
 		t.Error(diff)
 	}

@@ -183,11 +183,7 @@ func (s *Service) Join(ctx context.Context, r Request) (Admission, error) {
 	if err != nil {
 		return Admission{}, err
 	}
-	token, err := pki.ParseToken(r.Token)
-	if err != nil {
-		return Admission{}, err
-	}
-	earlier := func(j join) bool { return j.Token == token.ID || j.Address == r.Address }
+	earlier := func(j join) bool { return j.Address == r.Address }
 	if err := s.takeBackIf(ctx, r.Name, earlier); err != nil {
 		return Admission{}, err
 	}
@@ -258,7 +254,7 @@ func (s *Service) admit(ctx context.Context, set *pki.Set, a attempt) (Admission
 // its token.
 func (s *Service) enter(ctx context.Context, a attempt) (*cluster.Spec, error) {
 	return s.Register.edit(ctx, "let "+a.Name+" join", func(spec *cluster.Spec) (*cluster.Spec, []etcd.Change, error) {
-		token, record, err := s.Register.token(ctx, a.Token, a.Name, a.Role, time.Now())
+		token, record, err := s.Register.token(ctx, a.Request, time.Now())
 		if err != nil {
 			return nil, nil, err
 		}
@@ -281,7 +277,7 @@ func (s *Service) enter(ctx context.Context, a attempt) (*cluster.Spec, error) {
 		if err != nil {
 			return nil, nil, err
 		}
-		token.UsedBy = a.Name
+		token.UsedBy, token.UsedAt = a.Name, a.Address
 		used, err := encode(token)
 		if err != nil {
 			return nil, nil, err
@@ -374,7 +370,7 @@ func initialCluster(members []cluster.EtcdMember, joining cluster.Node) componen
 // Cancel takes a join back that its machine gives up. One that was begun with
 // another token is another machine's, and goes on.
 func (s *Service) Cancel(ctx context.Context, r Request) error {
-	token, _, err := s.Register.token(ctx, r.Token, r.Name, r.Role, time.Now())
+	token, _, err := s.Register.token(ctx, r, time.Now())
 	if err != nil {
 		return err
 	}

@@ -119,7 +119,7 @@ func TestTokensInEtcd(t *testing.T) {
 	}
 
 	admitted := func(text string) error {
-		_, _, err := r.token(ctx, text, "w9", cluster.RoleWorker, now.Add(time.Hour))
+		_, _, err := r.token(ctx, Request{Token: text, Name: "w9", Role: cluster.RoleWorker}, now.Add(time.Hour))
 		return err
 	}
 	must(t, admitted(young.String()))

@@ -31,6 +31,7 @@ type Token struct {
 	Created time.Time    `json:"created"`
 	Expires time.Time    `json:"expires"`
 	UsedBy  string       `json:"usedBy,omitempty"` // the node's name
+	UsedAt  string       `json:"usedAt,omitempty"` // and its address
 	// Spent tells that the node has joined: the token admits nobody any more.
 	Spent bool `json:"spent,omitempty"`
 }
@@ -40,7 +41,7 @@ type Token struct {
 func (r *Register) CreateToken(ctx context.Context, role cluster.Role, life time.Duration, now time.Time) (pki.Token, Token, error) {
 	if !slices.Contains(cluster.Roles(), role) {
 		return pki.Token{}, Token{}, &cluster.Problem{
-			What: fmt.Sprintf("%q is not a role", role), Do: "name one of server, worker and etcd", Exit: cluster.ExitUsage,
+			What: fmt.Sprintf("%q is not a role", role), Do: "name one of server, worker, etcd and balancer", Exit: cluster.ExitUsage,
 		}
 	}
 	if err := r.takes(ctx, role); err != nil {
@@ -130,9 +131,9 @@ func (r *Register) DeleteToken(ctx context.Context, id string) error {
 }
 
 // token finds what is remembered of a token that somebody shows, and checks
-// that it admits a node of that name and role.
-func (r *Register) token(ctx context.Context, text, name string, role cluster.Role, now time.Time) (Token, etcd.Record, error) {
-	shown, err := pki.ParseToken(text)
+// that it admits the node that asks.
+func (r *Register) token(ctx context.Context, in Request, now time.Time) (Token, etcd.Record, error) {
+	shown, err := pki.ParseToken(in.Token)
 	if err != nil {
 		return Token{}, etcd.Record{}, &cluster.Problem{What: "this is not a join token", Err: err, Do: "kuorum token create", Exit: cluster.ExitUsage}
 	}
@@ -147,12 +148,12 @@ func (r *Register) token(ctx context.Context, text, name string, role cluster.Ro
 	if err != nil {
 		return Token{}, etcd.Record{}, err
 	}
-	return known, record, known.admits(shown, name, role, now)
+	return known, record, known.admits(shown, in.node(), now)
 }
 
 // Invited is nil if the token of a request lets its machine in. It changes nothing.
 func (r *Register) Invited(ctx context.Context, in Request) error {
-	_, _, err := r.token(ctx, in.Token, in.Name, in.Role, time.Now())
+	_, _, err := r.token(ctx, in, time.Now())
 	return err
 }
 
@@ -186,17 +187,19 @@ func tokenOf(record etcd.Record) (Token, error) {
 // admits is nil when a token lets a node in. The secret is checked first: who
 // does not have it learns nothing else. A token is good for one node; for that
 // it may be shown again until it has joined, since a join that was interrupted
-// is run once more.
-func (t Token) admits(shown pki.Token, name string, role cluster.Role, now time.Time) error {
+// is run once more. Not at another address: each try gets certificates.
+func (t Token) admits(shown pki.Token, n cluster.Node, now time.Time) error {
 	switch {
 	case !shown.Matches(t.Hash):
 		return refusedToken("its secret is wrong")
 	case !now.Before(t.Expires):
 		return refusedToken("it expired at " + t.Expires.UTC().Format(time.RFC3339))
-	case role != t.Role:
-		return refusedToken(fmt.Sprintf("it is for %s, not for %s", t.Role.Noun(), role.Noun()))
-	case t.Spent || t.UsedBy != "" && t.UsedBy != name:
+	case n.Role != t.Role:
+		return refusedToken(fmt.Sprintf("it is for %s, not for %s", t.Role.Noun(), n.Role.Noun()))
+	case t.Spent || t.UsedBy != "" && t.UsedBy != n.Name:
 		return refusedToken("it was used by " + t.UsedBy + ": a token is good for one node")
+	case t.UsedAt != "" && t.UsedAt != n.Address:
+		return refusedToken("it was used at " + t.UsedAt + ": a token is good for one address")
 	}
 	return nil
 }
