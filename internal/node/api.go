@@ -241,7 +241,7 @@ func readAgentTLS(etc string) (*tls.Config, error) {
 // restored from a snapshot that is older: then the node goes on, since it may be one of those that are left.
 func (a *Agent) wasRemoved(ctx context.Context, own cluster.Node) (bool, error) {
 	gone, err := a.gone(ctx, own.Name)
-	if err != nil || gone >= own.Moved.Times {
+	if err != nil || gone >= relocation.Recorded(own) {
 		return err == nil, err
 	}
 	a.unlisted.Do(func() {

@@ -140,7 +140,7 @@ func (a *Agent) heed(ctx context.Context, spec *cluster.Spec) error {
 		return a.adopt(ctx, spec)
 	}
 	own, _ := a.spec.Load().Node(a.machine.Node.Name)
-	if n, listed := spec.Node(own.Name); !listed || n.Moved.Times <= own.Moved.Times { // else another machine has replaced it
+	if n, listed := spec.Node(own.Name); !listed || !relocation.Replaced(own, n) {
 		if removed, err := a.wasRemoved(ctx, own); err != nil || !removed {
 			return err
 		}
@@ -154,7 +154,7 @@ func (a *Agent) heed(ctx context.Context, spec *cluster.Spec) error {
 func (a *Agent) isIn(spec *cluster.Spec) bool {
 	n, ok := spec.Node(a.machine.Node.Name)
 	own, _ := a.spec.Load().Node(a.machine.Node.Name)
-	return ok && relocation.Same(own, n)
+	return ok && relocation.Same(own, n) && !relocation.Replaced(own, n)
 }
 
 // isOurs tells whether a cluster.yaml is of this node's cluster. Another's never

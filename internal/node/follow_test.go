@@ -2,7 +2,6 @@ package node
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"log/slog"
 	"math/rand/v2"
@@ -77,15 +76,19 @@ func TestAskSpec(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	moved := w1
-	moved.Address, moved.Moved.Times = "198.18.0.150", 2 // as a node has it that joins in place of another
-	replaced, err := spec.With(moved)
-	without, other := spec.Without("w1")
-	foreign := *without
-	foreign.Metadata.Name = "shop"
-	if err := errors.Join(err, other); err != nil {
+	without, err := spec.Without("w1")
+	if err != nil {
 		t.Fatal(err)
 	}
+	successor := func(address string, times int) *cluster.Spec {
+		next, err := spec.With(cluster.Node{Name: w1.Name, Role: w1.Role, Address: address, Moved: cluster.Move{Times: times}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		return next
+	}
+	replaced, foreign := successor("198.18.0.150", 2), *without
+	foreign.Metadata.Name = "shop"
 	elsewhere, err := relocation.Apply(spec, map[string]string{"w1": "198.18.0.151", "cp1": "198.18.0.61"})
 	if err != nil {
 		t.Fatal(err)
@@ -109,6 +112,9 @@ func TestAskSpec(t *testing.T) {
 		{"moved, and the others do not know of it", spec, elsewhere, -1, false},
 		{"moved, and etcd was restored from a snapshot of before", spec, arrived, -1, false},
 		{"moved, and replaced by another machine", replaced, elsewhere, -1, true},
+		{"moved, the others do not know of it, and have removed it", without, elsewhere, 0, true},
+		{"or have replaced it", successor("198.18.0.150", 1), elsewhere, -1, true},
+		{"moved, and replaced where it was before", successor(w1.Address, 2), elsewhere, -1, true},
 		{"another cluster, which has no such node", &foreign, spec, 0, false},
 	} {
 		says.Store(test.says)

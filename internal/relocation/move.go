@@ -102,6 +102,19 @@ func Same(a, b cluster.Node) bool {
 	return slices.Contains(was, a.Address) || slices.ContainsFunc(a.Moved.From, func(old string) bool { return slices.Contains(was, old) })
 }
 
+// Recorded is the least that the register counts of a node's changes of address: it may not have heard of those
+// that have not come to their end.
+func Recorded(n cluster.Node) int { return n.Moved.Times - len(n.Moved.From) }
+
+// Replaced tells whether a younger machine has the name of a node, which knows of itself as own. That one may be
+// where the node has moved away from; a move back there could not have come to its end without the node.
+func Replaced(own, listed cluster.Node) bool {
+	if !Same(own, listed) {
+		return listed.Moved.Times > Recorded(own)
+	}
+	return listed.Moved.Times >= own.Moved.Times && listed.Address != own.Address && len(listed.Moved.From) == 0
+}
+
 // Merge is what a node makes of a cluster.yaml that it hears of: heard, but with
 // the younger of the two addresses of each node, so that an order which the
 // others have not heard of yet is not undone. names tells whether the node's own

@@ -1,6 +1,7 @@
 package relocation
 
 import (
+	"math/rand/v2"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
@@ -54,5 +55,34 @@ func TestReplacedInTheMiddleOfAMove(t *testing.T) {
 	}
 	if n, _ := recorded.Node("e2"); n.Address != "198.18.0.52" {
 		t.Errorf("the register is to have %+v", n)
+	}
+}
+
+// TestNoNodeReplacesItself: it would leave the cluster. It may miss any order, and so may the register, which may be restored too.
+func TestNoNodeReplacesItself(t *testing.T) {
+	r := rand.New(rand.NewPCG(1, 1))
+	for range 2000 {
+		own := cluster.Node{Address: "a", Moved: cluster.Move{Times: r.IntN(2)}}
+		register, joined := own, own.Moved.Times
+		past := []cluster.Node{register}
+		for range 6 {
+			switch address := []string{"a", "b", "c", "d"}[r.IntN(4)]; r.IntN(4) {
+			case 0:
+				own = to(own, address)
+			case 1:
+				register = to(register, address)
+			case 2:
+				own, register = to(own, address), to(register, address)
+			default: // it arrives
+				own.Moved = cluster.Move{Times: max(own.Moved.Times, register.Moved.Times)}
+				register = own
+			}
+			past = append(past, register)
+			for _, listed := range past {
+				if Replaced(own, listed) || Recorded(own) < joined {
+					t.Fatalf("%+v takes itself for gone, by %+v", own, listed)
+				}
+			}
+		}
 	}
 }
