@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"net"
 	"net/http"
 	"slices"
@@ -31,6 +32,8 @@ const (
 type Server struct {
 	// Listen opens host:port, with TLS.
 	Listen func(ctx context.Context, address string) (net.Listener, error)
+	// Log hears of callers that fail, and of handlers that panic; nil: the standard error does.
+	Log *slog.Logger
 
 	http      *http.Server // nil while it is closed
 	listeners map[string]net.Listener
@@ -104,6 +107,9 @@ func (s *Server) open() {
 	s.http = &http.Server{
 		Handler: http.HandlerFunc(s.pass), ConnContext: s.note, ConnState: s.follow,
 		ReadHeaderTimeout: headerPatience, ReadTimeout: requestPatience, IdleTimeout: time.Minute, MaxHeaderBytes: maxHeader,
+	}
+	if s.Log != nil {
+		s.http.ErrorLog = slog.NewLogLogger(&hushed{Handler: s.Log.Handler()}, slog.LevelWarn)
 	}
 	s.listeners, s.failed = map[string]net.Listener{}, make(chan error, 1)
 	s.mu.Lock()

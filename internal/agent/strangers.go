@@ -1,9 +1,13 @@
 package agent
 
 import (
+	"context"
+	"log/slog"
 	"net"
 	"slices"
+	"strings"
 	"sync"
+	"time"
 )
 
 // Any pod can connect, since machines that join have no certificate yet, and the kernel ends pods before it ends an agent.
@@ -49,4 +53,33 @@ func (s *strangers) forget(conn net.Conn) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.list = slices.DeleteFunc(s.list, func(c stranger) bool { return c.conn == conn })
+}
+
+// hushed is the log of net/http, with one failed handshake a minute at most: a flood of them would have all else rotated away.
+type hushed struct {
+	slog.Handler
+
+	mu     sync.Mutex
+	next   time.Time // from when one is told again
+	untold int
+}
+
+func (h *hushed) Handle(ctx context.Context, r slog.Record) error {
+	if strings.Contains(r.Message, "TLS handshake error") && !h.tells(&r) {
+		return nil
+	}
+	return h.Handler.Handle(ctx, r)
+}
+
+// tells adds to a record how many were left out before it.
+func (h *hushed) tells(r *slog.Record) bool {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if r.Time.Before(h.next) {
+		h.untold++
+		return false
+	}
+	r.Add("untold_before", h.untold)
+	h.next, h.untold = r.Time.Add(time.Minute), 0
+	return true
 }

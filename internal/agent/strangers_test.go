@@ -5,10 +5,13 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"io"
+	"log/slog"
 	"net"
 	"net/http"
 	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 )
 
 // caller is a connection from an address, which is said to have shown these certificates.
@@ -80,6 +83,25 @@ func TestLongHeader(t *testing.T) {
 		}()
 		if said, _ := io.ReadAll(conn); !strings.Contains(string(said), http.StatusText(http.StatusRequestHeaderFieldsTooLarge)) {
 			m.t.Errorf("it answers %q", said)
+		}
+	})
+}
+
+func TestStrangersDoNotFillTheLog(t *testing.T) {
+	onMachine(t, func(m *machine) {
+		var log strings.Builder
+		plain := m.Listen
+		m.Log, m.Listen = slog.New(slog.NewTextHandler(&log, nil)), func(ctx context.Context, address string) (net.Listener, error) {
+			ln, err := plain(ctx, address)
+			return tls.NewListener(ln, &tls.Config{MinVersion: tls.VersionTLS13}), err
+		}
+		defer m.agent("first", "here")()
+		for range 100 {
+			_ = m.dial("here").Close()
+			<-time.After(time.Second)
+		}
+		if synctest.Wait(); strings.Count(log.String(), "\n") != 2 || !strings.Contains(log.String(), "untold_before=59") {
+			m.t.Errorf("the log has:\n%s", &log)
 		}
 	})
 }

@@ -5,6 +5,7 @@ import (
 	"crypto/tls"
 	"encoding/json"
 	"fmt"
+	"log/slog"
 	"net"
 	"net/http"
 	"os"
@@ -49,8 +50,8 @@ func (a *Agent) serveAPI(ctx context.Context) error {
 }
 
 // newAPI has the certificates of the node whose files are in etc, whichever that is at the time.
-func newAPI(etc string) *agent.Server {
-	return &agent.Server{Listen: func(ctx context.Context, address string) (net.Listener, error) {
+func newAPI(etc string, log *slog.Logger) *agent.Server {
+	return &agent.Server{Log: log, Listen: func(ctx context.Context, address string) (net.Listener, error) {
 		config, err := agentTLS(etc)
 		if err != nil {
 			return nil, err

@@ -66,7 +66,7 @@ func (a *Agent) lastOrder(end error) error {
 // which leaves the components running, or until Options.Stop is closed, which
 // stops them.
 func Run(ctx context.Context, options Options) error {
-	api := newAPI(component.EtcDir)
+	api := newAPI(component.EtcDir, options.Log)
 	defer func() { _ = api.Close() }()
 	for ctx.Err() == nil {
 		disk, err := awaitNode(ctx, options)

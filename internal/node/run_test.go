@@ -51,7 +51,7 @@ func astray(t *testing.T, servers net.Addr) *routes {
 	a.place = findPlace(r.spec, a.machine.Node.Address, have)
 	listeners := map[string]net.Listener{}
 	for _, address := range append([]string{"127.0.0.1"}, a.place.addresses...) {
-		ln, err := newAPI(a.etc).Listen(t.Context(), "127.0.0.1:0") // others may use the agents' port
+		ln, err := newAPI(a.etc, nil).Listen(t.Context(), "127.0.0.1:0") // others may use the agents' port
 		if err != nil {
 			t.Fatal(err)
 		}
