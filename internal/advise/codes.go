@@ -8,6 +8,7 @@ const (
 	codeNodeStopping        = "node-stopping"
 	codeLabFault            = "lab-fault"
 	codeAddressLost         = "address-lost"
+	codeFamilyMissing       = "family-missing"
 	codeComponentDown       = "component-down"
 	codeComponentCrashLoop  = "component-crash-loop"
 	codeEtcdDown            = "etcd-down"

@@ -130,6 +130,21 @@ func (v *view) lost() []cluster.Finding {
 	return all
 }
 
+// withoutIPv6 is the nodes that seem well, and carry only one of their pods' two families.
+func (v *view) withoutIPv6() []cluster.Finding {
+	var all []cluster.Finding
+	for _, r := range v.answering() {
+		if r.Status.NoIPv6 && r.Status.Lost == "" {
+			all = append(all, cluster.Finding{
+				Code: codeFamilyMissing, Severity: cluster.SeverityWarning, Node: r.Name,
+				What: "pods on " + r.Name + " reach others by IPv4 only", Why: "its machine has no address in spec.network.ipv6.nodes",
+				Do: fmt.Sprintf("Give it one, on the link that has %s. Then delete the pods that have started there meanwhile.", r.Address),
+			})
+		}
+	}
+	return all
+}
+
 // possible are the addresses of a node's machine that may be the node's: others are of pods, or of
 // another network.
 func (v *view) possible(r cluster.NodeReport) []string {

@@ -51,6 +51,8 @@ type NodeStatus struct {
 	// machine, which has Addresses. Nothing of the node is started then.
 	Lost      string   `json:"lost,omitempty"`
 	Addresses []string `json:"addresses,omitempty"`
+	// NoIPv6 tells that its pods are to have IPv6, and its machine has no address for that.
+	NoIPv6 bool `json:"noIPv6,omitempty"`
 }
 
 // ComponentStatus is one program of a node.

@@ -61,6 +61,7 @@ type Agent struct {
 	member     *member       // nil on a node without an etcd member
 	started    time.Time
 	place      place
+	noIPv6     atomic.Bool         // at the last look
 	detour     string              // the rules that were loaded last
 	book       *history.Book       // who leads, as seen from here
 	vip        *loadbalancer.Watch // on balancers

@@ -341,6 +341,7 @@ func (a *Agent) watchPlace(ctx context.Context) {
 		}
 		now := findPlace(a.machine.Spec, a.machine.Node.Address, have)
 		second, err := secondAddress(a.machine.Spec, a.machine.Node)
+		a.noIPv6.Store(err == nil && second == "" && a.machine.Node.Role.RunsPods() && a.machine.Spec.Spec.Network.DualStack())
 		link := linkOf(a.machine.Node)
 		switch {
 		case err == nil && second != "" && second != a.machine.IPv6:

@@ -55,6 +55,7 @@ func (a *Agent) Status(ctx context.Context) cluster.NodeStatus {
 	if a.place.astray {
 		s.Ready, s.Lost, s.Addresses = false, a.machine.Node.Address, a.place.addresses
 	}
+	s.NoIPv6 = a.noIPv6.Load()
 	var all sync.WaitGroup
 	var states []supervise.State
 	all.Go(func() { states = a.supervisor.Probe(ctx) })

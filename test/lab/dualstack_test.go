@@ -97,6 +97,10 @@ func TestDualStack(t *testing.T) {
 			t.Logf("whole again after %v", time.Since(begun).Round(time.Second/10))
 		})
 	}
+	t.Run("a machine loses its address", func(t *testing.T) {
+		l.on(t, "w1", "ip", "-6", "address", "flush", "dev", "eth0", "scope", "global")
+		l.awaitCause(t, "family-missing w1")
+	})
 }
 
 // helloOn is a pod of the application on a node, and its second address.
