@@ -106,7 +106,6 @@ func (m *moves) run(ctx context.Context) (err error) {
 // be; of the others enough for a quorum of etcd must answer, and a server.
 func (m *moves) check(ctx context.Context) error {
 	m.reached, m.silent = map[string]string{}, nil
-	members := 0
 	for _, n := range m.order() {
 		address, err := m.ask(ctx, n, m.ways(n), true)
 		if p, refused := errors.AsType[*cluster.Problem](err); refused && m.addresses[n.Name] != "" {
@@ -114,9 +113,6 @@ func (m *moves) check(ctx context.Context) error {
 		}
 		if err == nil {
 			m.reached[n.Name] = address
-			if m.next.HasMember(n) {
-				members++
-			}
 			continue
 		}
 		if m.addresses[n.Name] != "" {
@@ -127,12 +123,18 @@ func (m *moves) check(ctx context.Context) error {
 		}
 		m.silent = append(m.silent, n.Name+": "+agent.Explain(err))
 	}
-	return m.enough(members)
+	return m.enough()
 }
 
 // enough refuses to begin what could not be brought to its end: etcd must have a
 // quorum then, and servers do what there is to do.
-func (m *moves) enough(members int) error {
+func (m *moves) enough() error {
+	members := 0
+	for _, n := range m.next.EtcdNodes() {
+		if m.reached[n.Name] != "" {
+			members++
+		}
+	}
 	what, kind, all := "", "servers", len(m.next.EtcdNodes())
 	if m.next.EtcdApart() {
 		kind = "etcd nodes"
@@ -197,15 +199,21 @@ func (m *moves) ask(ctx context.Context, n cluster.Node, ways []string, dry bool
 	return "", err
 }
 
-// tell has every node that answered write it down. Those that have moved are
-// asked until they have.
+// tell has every node that answered write it down. Those that have moved must. Another that cannot, for a full disk
+// perhaps, counts as one that is off.
 func (m *moves) tell(ctx context.Context) error {
 	for _, n := range m.order() {
 		address, ok := m.reached[n.Name]
 		if !ok {
 			continue
 		}
-		if _, err := m.ask(ctx, n, []string{address}, false); err != nil {
+		_, err := m.ask(ctx, n, []string{address}, false)
+		if err == nil {
+			continue
+		}
+		delete(m.reached, n.Name)
+		m.silent = append(m.silent, n.Name+": "+agent.Explain(err))
+		if m.addresses[n.Name] != "" || ctx.Err() != nil || m.enough() != nil {
 			return &cluster.Problem{
 				What: n.Name + " was not told where the nodes are", Err: err, Do: "run the command again", Exit: cluster.ExitTimeout,
 			}

@@ -162,6 +162,18 @@ func TestMoveChecksAllFirst(t *testing.T) {
 			cluster.ExitRefused, "cp2: no", "",
 		},
 		{
+			"the disk of another is full", one,
+			map[string]string{"cp1": "198.18.0.11", "cp2": "198.18.0.62", "cp3": "198.18.0.13"},
+			map[string]error{"cp1": &cluster.Problem{What: "no space"}},
+			0, "", "cp2 cp1 cp3",
+		},
+		{
+			"and that one is needed", one,
+			map[string]string{"cp1": "198.18.0.11", "cp2": "198.18.0.62"},
+			map[string]error{"cp1": &cluster.Problem{What: "no space"}},
+			cluster.ExitTimeout, "cp1 was not told", "cp2 cp1",
+		},
+		{
 			"one that still joins refuses", one,
 			map[string]string{"cp1": "198.18.0.11", "cp2": "198.18.0.62", "cp3": "198.18.0.13", "w1": "198.18.0.101"},
 			map[string]error{"w1?": &cluster.Problem{What: "no", Exit: cluster.ExitRefused}},
@@ -186,7 +198,7 @@ func TestMoveChecksAllFirst(t *testing.T) {
 				m.next.Spec.Etcd.External.Endpoints = []string{"https://192.0.2.1:2379"}
 			}
 			err = m.check(t.Context())
-			if test.exit == 0 && err == nil {
+			if err == nil {
 				c.told = nil
 				err = m.tell(t.Context())
 			}
