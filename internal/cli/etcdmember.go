@@ -123,9 +123,7 @@ func heirOf(e advise.Etcd, m advise.Member) (advise.Member, bool) {
 	if m.State != advise.MemberLeader {
 		return advise.Member{}, false
 	}
-	i := slices.IndexFunc(e.Members, func(other advise.Member) bool {
-		return other.State == advise.MemberFollower && !other.Stopping && !cluster.Damaged(other.ID, e.Alarms)
-	})
+	i := slices.IndexFunc(e.Members, func(other advise.Member) bool { return cannotLead(e, other) == "" })
 	if i < 0 {
 		return advise.Member{}, false
 	}

@@ -126,11 +126,18 @@ func TestEtcdHeir(t *testing.T) {
 		code   int
 		says   string
 	}{
-		"any":                   {to: "", want: "cp1"},
-		"a wish":                {to: "cp3", want: "cp3"},
-		"by its ID":             {to: "a3", want: "cp3"},
-		"the leader":            {to: "cp2", want: "cp2"},
-		"one that is off":       {change: func(e *advise.Etcd) { fail(&e.Members[2]) }, to: "cp3", code: cluster.ExitRefused, says: "does not answer: it is off"},
+		"any":                 {to: "", want: "cp1"},
+		"a wish":              {to: "cp3", want: "cp3"},
+		"by its ID":           {to: "a3", want: "cp3"},
+		"the leader":          {to: "cp2", want: "cp2"},
+		"one that is off":     {change: func(e *advise.Etcd) { fail(&e.Members[2]) }, to: "cp3", code: cluster.ExitRefused, says: "does not answer: it is off"},
+		"one that shuts down": {change: func(e *advise.Etcd) { e.Members[2].Stopping = true }, to: "cp3", code: cluster.ExitRefused, says: "being shut down"},
+		"a damaged one": {
+			change: func(e *advise.Etcd) {
+				e.Alarms = []cluster.EtcdAlarm{{Member: e.Members[2].ID, Kind: cluster.AlarmCorrupt}}
+			},
+			to: "cp3", code: cluster.ExitRefused, says: "its data is damaged",
+		},
 		"a learner":             {change: func(e *advise.Etcd) { learn(&e.Members[2]) }, to: "cp3", code: cluster.ExitRefused, says: "its state is: learner"},
 		"any, the first is off": {change: func(e *advise.Etcd) { fail(&e.Members[0]) }, want: "cp3"},
 		"no other":              {change: func(e *advise.Etcd) { e.Members = e.Members[1:2] }, code: cluster.ExitRefused, says: "no other member can lead"},

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -100,7 +101,7 @@ func (w *etcdWork) moveEtcd(ctx context.Context, name string) error {
 }
 
 // etcdHeir is who leads etcd, and who is to: the member of that name, or without a
-// name the first that can. Only a voter that follows can.
+// name the first that can.
 func etcdHeir(e advise.Etcd, name string) (leader, heir advise.Member, err error) {
 	if err := known(e); err != nil {
 		return leader, heir, err
@@ -120,14 +121,23 @@ func etcdHeir(e advise.Etcd, name string) (leader, heir advise.Member, err error
 	if heir, err = chooseMember(e, name); err != nil {
 		return leader, heir, err
 	}
-	if heir.ID != leader.ID && heir.State != advise.MemberFollower {
-		why := heir.Why
-		if why == "" {
-			why = "its state is: " + heir.State
-		}
+	if why := cannotLead(e, heir); why != "" && heir.ID != leader.ID {
 		err = &cluster.Problem{What: heir.Label + " cannot lead etcd", Why: why, Do: "kuorum etcd status", Exit: cluster.ExitRefused}
 	}
 	return leader, heir, err
+}
+
+// cannotLead is why a member must not be handed the lead; empty: it may. A leader gives its data to those that are behind.
+func cannotLead(e advise.Etcd, m advise.Member) string {
+	switch {
+	case m.State != advise.MemberFollower:
+		return cmp.Or(m.Why, "its state is: "+m.State)
+	case m.Stopping:
+		return "it is being shut down"
+	case cluster.Damaged(m.ID, e.Alarms):
+		return "its data is damaged"
+	}
+	return ""
 }
 
 // moveProgram hands over the lead of a program whose lease the servers' agents look
