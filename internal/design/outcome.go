@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"math"
 	"slices"
+	"strings"
 	"time"
 
 	"kuorum/internal/agent"
@@ -44,7 +45,9 @@ func (c core) otherTools() []Other {
 // cannot be had.
 func (c core) review() []cluster.Finding {
 	same := map[string]string{"zone-majority": "wanted-zones", "zones-two": "wanted-zones", "voters-one": "wanted-survive", "machines-few": "wanted-survive", "election-long": "wanted-rtt", "pods-one-zone": "wanted-pods-zones"}
-	return slices.DeleteFunc(review.Spec(c.spec), func(f cluster.Finding) bool {
+	spec := *c.spec
+	spec.Spec.Accepts = nil // the file accepts its warnings since its owner is told of them here
+	return slices.DeleteFunc(review.Spec(&spec), func(f cluster.Finding) bool {
 		return f.Code == "pods-one-zone" && c.bears.zones > 0 || slices.ContainsFunc(c.unmet, func(u cluster.Finding) bool { return u.Code == same[f.Code] })
 	})
 }
@@ -65,7 +68,10 @@ const (
 
 // recovery has a line for each thing that can be lost.
 func (c core) recovery() []Recovery {
-	all := []Recovery{{"a process", nothing, "under 1 s", goOn}}
+	all := []Recovery{{"a process", nothing, c.elected(), goOn}} // at the worst it is etcd's leader
+	if c.mayLose == 0 {
+		all[0].API = "seconds, until it runs again"
+	}
 	for _, role := range []cluster.Role{cluster.RoleServer, cluster.RoleEtcd, cluster.RoleBalancer} {
 		if c.count(role) > 0 {
 			all = append(all, c.losing(role))
@@ -74,16 +80,29 @@ func (c core) recovery() []Recovery {
 	if c.workers > 0 {
 		all = append(all, Recovery{"a worker", c.lostData(), "at once", c.replaced(1, c.bears.machines)})
 	}
-	weak := survival.Of(c.spec).WeakestPlaces()
-	switch {
-	case len(c.Zones) < 2:
-	case c.mayLoseZones > 0:
-		all = append(all, Recovery{"a " + c.zone(), c.lostData(), c.followed(), c.replaced(c.inLargestZone(), c.bears.zones)})
-	default:
-		all = append(all, Recovery{c.zone() + " " + cluster.List(weak), nothing + ", if its disks are well", whenBack, whenBack},
-			Recovery{"another " + c.zone(), c.lostData(), c.followed(), c.replaced(c.inLargestZone(), 0)})
+	return slices.Concat(all, c.losingZones(), []Recovery{{"all disks of etcd", "all since the last snapshot", "when it is restored", goOn}})
+}
+
+// losingZones has a line for the zones that the API needs, each of them, and one for the others.
+func (c core) losingZones() []Recovery {
+	if len(c.Zones) < 2 {
+		return nil
 	}
-	return append(all, Recovery{"all disks of etcd", "all since the last snapshot", "when it is restored", goOn})
+	layout := survival.Of(c.spec)
+	var needed []string
+	for _, z := range c.Zones {
+		if !layout.WorksWithout(z.Name) {
+			needed = append(needed, z.Name)
+		}
+	}
+	if needed == nil {
+		return []Recovery{{"a " + c.zone(), c.lostData(), c.followed(), c.replaced(c.inLargestZone(), c.bears.zones)}}
+	}
+	all := []Recovery{{c.zone() + " " + strings.Join(needed, " or "), nothing + ", if its disks are well", whenBack, whenBack}}
+	if len(needed) < len(c.Zones) {
+		all = append(all, Recovery{"another " + c.zone(), c.lostData(), c.followed(), c.replaced(c.inLargestZone(), 0)})
+	}
+	return all
 }
 
 // losing is the loss of one machine that the API may need.
@@ -106,10 +125,13 @@ func (c core) losing(role cluster.Role) Recovery {
 	return r
 }
 
+// elected is how long etcd takes for another leader. It is no limit: votes may be split.
+func (c core) elected() string { return fmt.Sprintf("about %v", 2*c.spec.Spec.Etcd.ElectionTimeout) }
+
 // followed is how long the API is away when a machine of it is lost: until etcd has another
 // leader, and until clients are led elsewhere.
 func (c core) followed() string {
-	text := fmt.Sprintf("%v at most", 2*c.spec.Spec.Etcd.ElectionTimeout)
+	text := c.elected()
 	switch c.endpoint() {
 	case cluster.EndpointAddress:
 		return text + ", and the balancer's checks"

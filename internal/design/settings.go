@@ -188,7 +188,7 @@ func (c core) decideBackup() Decision {
 	return Decision{
 		Code: "backup", Topic: "Backups", Choice: "a snapshot of etcd elsewhere, every few hours",
 		Source:   cluster.Source{Name: "Kubernetes, Operating etcd clusters", Address: "https://kubernetes.io/docs/tasks/administer-cluster/configure-upgrade-etcd/"},
-		Why:      "a quorum is no backup: what somebody deletes is deleted on all members at once.",
+		Why:      "a quorum is no backup: what somebody deletes is deleted on all members at once. Keep /etc/kuorum/pki and /etc/kuorum/encryption.yaml of a server too, apart from the snapshots: without that key their Secrets cannot be read.",
 		Costs:    fmt.Sprintf("about %d MB each, and somebody who sees that they arrive", sizing.EtcdOf(c.load).DatabaseMB),
 		Loses:    "what was written since the last one",
 		Cheaper:  "one a day",
