@@ -104,7 +104,7 @@ func howNode(name, property string, a, b *cluster.Spec) string {
 		if _, err := a.With(joins); err != nil { // etcd stays where it is, and balancers come with their endpoint
 			return asItWas
 		}
-		return "kuorum token create --role " + string(node.Role) + ", and the line that it prints on the new machine"
+		return join(node)
 	case !after:
 		others := func(n cluster.Node) bool { return n.Role == old.Role }
 		if _, err := a.Without(name); err != nil || !old.Role.RunsPods() && !slices.ContainsFunc(b.Spec.Nodes, others) {
@@ -127,7 +127,26 @@ func howNode(name, property string, a, b *cluster.Spec) string {
 	case property == "taints":
 		return "kuorum kubectl taint node " + name + retaint(old.Taints, node.Taints)
 	}
-	return "kuorum node remove " + name + ", then a join with what is new"
+	return "kuorum node remove " + name + ", then " + join(node)
+}
+
+// join is how a machine becomes that node. A join brings no labels and taints along.
+func join(n cluster.Node) string {
+	how := fmt.Sprintf("kuorum token create --role %s, and on the machine the line that it prints, with --name %s", n.Role, n.Name)
+	if n.Zone != "" {
+		how += " --zone " + n.Zone
+	}
+	if len(n.Taints) > 0 {
+		how += ", then kuorum kubectl taint node " + n.Name + retaint(nil, n.Taints)
+	}
+	var labels []string
+	for _, key := range slices.Sorted(maps.Keys(n.Labels)) {
+		labels = append(labels, key+"="+n.Labels[key])
+	}
+	if labels != nil {
+		how += ", then kuorum kubectl label node " + n.Name + " " + strings.Join(labels, " ")
+	}
+	return how
 }
 
 // kubeletsLabels are those that kubelet, when it starts, puts back to what it was told when its node joined.

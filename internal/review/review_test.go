@@ -166,6 +166,8 @@ func TestPageHasEveryRule(t *testing.T) {
 	}
 }
 
+const joins = "kuorum token create --role server, and on the machine the line that it prints, with --name "
+
 func TestDiff(t *testing.T) {
 	a := parse(t, "  servers: 3\n  workers: 1\n")
 	b := parse(t, nodesOf("cp1 server address: 198.18.0.61", "cp2 server", "cp3 server", "cp4 server zone: x")+"  etcd: {heartbeat: 50ms}\n  network: {mtu: 1400}\n")
@@ -179,7 +181,7 @@ func TestDiff(t *testing.T) {
 		{"spec.nodes.cp1.address", "198.18.0.11", "198.18.0.61", "kuorum node address cp1=198.18.0.61 && kuorum node address cp2=198.18.0.11 && kuorum node address cp3=198.18.0.12"},
 		{"spec.nodes.cp2.address", "198.18.0.12", "198.18.0.11", "kuorum node address cp1=198.18.0.61 && kuorum node address cp2=198.18.0.11 && kuorum node address cp3=198.18.0.12"},
 		{"spec.nodes.cp3.address", "198.18.0.13", "198.18.0.12", "kuorum node address cp1=198.18.0.61 && kuorum node address cp2=198.18.0.11 && kuorum node address cp3=198.18.0.12"},
-		{"spec.nodes.cp4", "", "server at 198.18.0.13 x", "kuorum token create --role server, and the line that it prints on the new machine"},
+		{"spec.nodes.cp4", "", "server at 198.18.0.13 x", joins + "cp4 --zone x"},
 		{"spec.nodes.w1", "worker at 198.18.0.101", "", "kuorum node remove w1"},
 	}
 	if diff := cmp.Diff(want, got); diff != "" {
@@ -196,7 +198,8 @@ func TestDiff(t *testing.T) {
 	}
 	commands := []string{
 		"label node a disk=hdd --overwrite", "label node a rack-", "taint node a m:NoExecute k=2:NoSchedule l:NoExecute- --overwrite",
-		"kuorum node remove a, then a join with what is new", "kuorum node remove b, then a join with what is new",
+		"kuorum node remove a, then " + joins + "a --zone y, then kuorum kubectl taint node a m:NoExecute k=2:NoSchedule --overwrite, then kuorum kubectl label node a disk=hdd",
+		"kuorum node remove b, then " + joins + "b",
 	}
 	if diff := cmp.Diff(commands, how); diff != "" {
 		t.Errorf("commands (-want +got):\n%s", diff)
@@ -223,7 +226,10 @@ func TestDiff(t *testing.T) {
 func TestDiffOfOneNode(t *testing.T) {
 	for _, c := range []struct{ from, to, how string }{
 		{"b server address: 198.18.0.21", "b server address: 198.18.0.22", "kuorum node address b=198.18.0.22"},
-		{`b server labels: {"topology.kubernetes.io/region": "n"}`, `b server labels: {"topology.kubernetes.io/region": "s"}`, "kuorum node remove b, then a join with what is new"},
+		{
+			`b server labels: {"topology.kubernetes.io/region": "n"}`, `b server labels: {"topology.kubernetes.io/region": "s"}`,
+			"kuorum node remove b, then " + joins + "b, then kuorum kubectl label node b topology.kubernetes.io/region=s",
+		},
 		{"b server", `b server labels: {"topology.kubernetes.io/region": "s"}`, "kuorum kubectl label node b topology.kubernetes.io/region=s --overwrite"},
 	} {
 		got, err := Diff(parse(t, nodesOf("a server", c.from, "c server")), parse(t, nodesOf("a server", c.to, "c server")))
