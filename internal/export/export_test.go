@@ -293,6 +293,17 @@ func TestWrongKindsAndPlansAreOfUsage(t *testing.T) {
 	}
 }
 
+func TestMoreServersThanCanHoldTheAddress(t *testing.T) {
+	nodes := []string{"{name: e1, role: etcd}"}
+	for i := range 17 {
+		nodes = append(nodes, fmt.Sprintf("{name: cp%d, role: server}", i+1))
+	}
+	files := filesOf(t, Plan{Spec: parse(t, "{nodes: ["+strings.Join(nodes, ", ")+"]}")}, Kubeadm)
+	if held := slices.DeleteFunc(files, func(f File) bool { return !strings.HasSuffix(f.Path, "/keepalived.conf") }); len(held) != 16 {
+		t.Errorf("%d machines run keepalived", len(held))
+	}
+}
+
 // TestUnitsRunWhatKuorumRuns: the flags are those of kuorum, and each file that they, or
 // the files themselves, name below /etc/kuorum is brought or made.
 func TestUnitsRunWhatKuorumRuns(t *testing.T) {

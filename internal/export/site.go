@@ -15,6 +15,7 @@ import (
 
 	"kuorum/internal/cluster"
 	"kuorum/internal/component"
+	"kuorum/internal/loadbalancer"
 	"kuorum/internal/sizing"
 )
 
@@ -51,7 +52,7 @@ func newSite(p Plan) site {
 // where kuorum's own program would.
 func (s site) Holders() []cluster.Node {
 	if s.ServersHoldVIP() && len(s.Servers()) > 1 {
-		return s.Servers()
+		return s.Servers()[:min(len(s.Servers()), loadbalancer.MaxRouters)]
 	}
 	return s.Balancers()
 }

@@ -58,12 +58,14 @@ const (
 // by it and the authority checks know one.
 const APIName = "kubernetes"
 
+// MaxRouters is how many machines can share a virtual IP: each has a priority of its own.
+const MaxRouters = 16
+
 const (
 	minCheck    = 20 * time.Millisecond
 	maxCheck    = time.Minute
 	centisecond = 10 * time.Millisecond // the unit of VRRPv3's intervals
 	maxInterval = 4095 * centisecond    // it has 12 bits (RFC 9568 section 5.2.7)
-	maxRouters  = 16                    // each has a priority of its own
 	authority   = "/etc/kuorum/pki/ca.crt"
 )
 
@@ -242,7 +244,7 @@ func (r Router) wrong(p Plan) []string {
 	check(printable(r.Interface), "there is no interface to put the virtual IP on (--interface)")
 	check(printable(r.Name) && usable(r.Self), "this machine's name and address are not known (--self NAME/ADDRESS)")
 	check(len(r.Peers) > 0 || r.Alone, "there is no other machine to take the virtual IP over (--peer ADDRESS)")
-	check(len(r.Peers) < maxRouters, "%d machines share the virtual IP: %d at most", len(r.Peers)+1, maxRouters)
+	check(len(r.Peers) < MaxRouters, "%d machines share the virtual IP: %d at most", len(r.Peers)+1, MaxRouters)
 	check(r.Interval >= centisecond && r.Interval <= maxInterval && r.Interval%centisecond == 0,
 		"the interval is %v: it is %v to %v, in steps of %v", r.Interval, centisecond, maxInterval, centisecond)
 	check(p.Listen.Addr().IsUnspecified() && (p.Listen.Addr().Is6() || !r.Address.Is6()),

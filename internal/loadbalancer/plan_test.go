@@ -124,7 +124,7 @@ func TestPaceIsThePlan(t *testing.T) {
 // on the order, and none has another's priority.
 func TestRoutersHaveTheirOwnPriority(t *testing.T) {
 	var all []netip.Addr
-	for a := netip.MustParseAddr("198.18.0.31"); len(all) < maxRouters; a = a.Next() {
+	for a := netip.MustParseAddr("198.18.0.31"); len(all) < MaxRouters; a = a.Next() {
 		all = append(all, a)
 	}
 	seen := map[string]netip.Addr{}
@@ -142,7 +142,7 @@ func TestRoutersHaveTheirOwnPriority(t *testing.T) {
 			t.Errorf("%s does not send from its address:\n%s", self, text)
 		}
 	}
-	if seen["200"] != all[0] || seen["50"] != all[maxRouters-1] {
+	if seen["200"] != all[0] || seen["50"] != all[MaxRouters-1] {
 		t.Errorf("the order is not that of the addresses: %v", seen)
 	}
 }
@@ -181,7 +181,7 @@ func TestWrongPlans(t *testing.T) {
 		"an odd interval":     {func(p *Plan) { p.Router.Interval = 15 * time.Millisecond }, "the interval is 15ms", nil},
 		"a long interval":     {func(p *Plan) { p.Router.Interval = time.Minute }, "the interval is 1m0s", nil},
 		"too many": {func(p *Plan) {
-			for len(p.Router.Peers) < maxRouters {
+			for len(p.Router.Peers) < MaxRouters {
 				p.Router.Peers = append(p.Router.Peers, p.Router.Peers[len(p.Router.Peers)-1].Next())
 			}
 		}, "17 machines share", nil},
