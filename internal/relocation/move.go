@@ -102,8 +102,8 @@ func Same(a, b cluster.Node) bool {
 	return slices.Contains(was, a.Address) || slices.ContainsFunc(a.Moved.From, func(old string) bool { return slices.Contains(was, old) })
 }
 
-// Recorded is the least that the register counts of a node's changes of address: it may not have heard of those
-// that have not come to their end.
+// Recorded counts a node's changes of address without those that have not come to their end, of which the register may
+// not have heard. After a move there and back it is too high: such a node stays when it should leave.
 func Recorded(n cluster.Node) int { return n.Moved.Times - len(n.Moved.From) }
 
 // Replaced tells whether a younger machine has the name of a node, which knows of itself as own. That one may be
