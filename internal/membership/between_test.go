@@ -238,9 +238,15 @@ func TestLastBalancerStaysWhileAnotherJoins(t *testing.T) {
 		_, err := w.service.Remove(within(t), Removal{Name: name})
 		return err
 	}
+	instead, _ := w.asks(t, cluster.RoleBalancer, "lb2", "198.18.0.151")
+	instead.Replace = true
+	_, err := w.service.Join(within(t), instead)
+	must(t, err)
+	wants(t, remove("lb1"), cluster.ExitRefused, "the last balancer")
+	must(t, w.service.Cancel(within(t), instead))
 	must(t, remove("lb2"))
 	r, _ := w.asks(t, cluster.RoleBalancer, "lb3", "198.18.0.150")
-	_, err := w.service.Join(within(t), r)
+	_, err = w.service.Join(within(t), r)
 	must(t, err)
 	wants(t, remove("lb1"), cluster.ExitRefused, "the last balancer")
 	_, err = w.service.strike(within(t), cluster.Node{Name: "lb1", Role: cluster.RoleBalancer}) // an order that was checked while lb2 was there

@@ -70,7 +70,8 @@ func (s *Service) noOtherJoin(ctx context.Context, name string) error {
 	return nil
 }
 
-// without is spec.Without, which fails for a node that cluster.yaml needs. New balancers that still join do not count: they may never come.
+// without is spec.Without, which fails for a node that cluster.yaml needs. Balancers that still join do not count: they may never come.
+// The place that one is to take counts against its own removal only.
 func (s *Service) without(ctx context.Context, spec *cluster.Spec, name string) (*cluster.Spec, error) {
 	joins, _, err := s.Register.joins(ctx)
 	if err != nil {
@@ -79,7 +80,7 @@ func (s *Service) without(ctx context.Context, spec *cluster.Spec, name string) 
 	joined := *spec
 	joined.Spec.Nodes = slices.DeleteFunc(slices.Clone(spec.Spec.Nodes), func(n cluster.Node) bool {
 		j := joins[n.Name]
-		return j.Role == cluster.RoleBalancer && j.Replaces == nil
+		return j.Role == cluster.RoleBalancer && (j.Replaces == nil || n.Name != name)
 	})
 	if _, err := joined.Without(name); err != nil {
 		return nil, err
