@@ -193,6 +193,7 @@ func TestRotationIsGuarded(t *testing.T) {
 		{"a worker is silent", 3, func(_ *cluster.Spec, r []cluster.NodeReport) { r[3].Status, r[3].Error = nil, "it is off" }, "w1: it is off", 0},
 		{"a worker is not ready", 3, func(_ *cluster.Spec, r []cluster.NodeReport) { r[3].Status.Ready = false }, "w1 is not ready", 0},
 		{"a server is not ready", 3, func(_ *cluster.Spec, r []cluster.NodeReport) { r[1].Status.Ready = false }, "cp2 is not ready", 0},
+		{"a clock is ahead", 3, func(_ *cluster.Spec, r []cluster.NodeReport) { r[0].ClockOffset = cluster.Duration(8 * time.Hour) }, "the clock of cp1", 0},
 		{"a member is down", 3, func(_ *cluster.Spec, r []cluster.NodeReport) { r[2].Status.Etcd.Error = "down" }, "the etcd of cp3 takes no part", 0},
 		{"no quorum", 3, func(_ *cluster.Spec, r []cluster.NodeReport) {
 			r[1].Status.Etcd.Error, r[2].Status.Etcd.Error = "down", "down"

@@ -88,6 +88,8 @@ func allWell(spec *cluster.Spec, reports []cluster.NodeReport, name string) erro
 			ill = append(ill, n.Name+": "+reports[i].Error)
 		case !reports[i].Status.Ready:
 			ill = append(ill, n.Name+" is not ready")
+		case time.Duration(reports[i].ClockOffset).Abs() > advise.ClockCritical: // authorities of the future would lock out who signs by them
+			ill = append(ill, "the clock of "+n.Name+" is not as that of this computer")
 		case reports[i].Status.Rotating:
 			ill = append(ill, n.Name+" has yet to restart its programs")
 		case len(reports[i].Status.Stale) > 0:

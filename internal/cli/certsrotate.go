@@ -74,9 +74,9 @@ Those in Secrets (kubectl get secrets -A --field-selector type=kubernetes.io/ser
 token nobody replaces: make them anew. When the time is over each API server starts anew once more, in turn. After a
 break-in say --old-tokens 0, and restart the pods that use the API.
 
-It is refused unless all nodes are well, none is moving or has a restart due, and etcd can spare a member: two cannot, a
-single one may. With one server the API is away for some seconds, three times, and once more when old tokens end; with
-several and one etcd node, twice.`,
+It is refused unless all nodes are well, their clocks agree, none is moving or has a restart due, and etcd can spare a
+member: two cannot, a single one may. With one server the API is away for some seconds, three times, and once more when
+old tokens end; with several and one etcd node, twice.`,
 		Example: `  kuorum certs rotate-ca --dry-run
   kuorum certs rotate-ca
   kuorum certs rotate-ca --until sign    the old ones are still trusted; run it again to forget them`,
