@@ -333,7 +333,7 @@ func (a *app) completeVictims(cmd *cobra.Command, args []string, word string) ([
 		if name != node && slices.Contains(machineNames(l), node) {
 			continue
 		}
-		logs, _ := logFiles(l, name) // whoever has none has no component either
+		logs, _ := machineDisk(l.Disk(name)).logs() // whoever has none has no component either
 		for component := range logs {
 			if component != "audit" && component != "console" {
 				files[node+"/"+component] = true

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -57,7 +58,8 @@ func (a *app) logs(ctx context.Context, o logOptions) error {
 	if _, ok := l.Spec.Node(o.node); !ok {
 		return unknownNode(l, o.node)
 	}
-	files, err := logFiles(l, o.node)
+	disk := machineDisk(l.Disk(o.node))
+	files, err := disk.logs()
 	if err != nil {
 		return err
 	}
@@ -73,7 +75,7 @@ func (a *app) logs(ctx context.Context, o logOptions) error {
 	} else if o.tail < 0 {
 		o.tail = 10
 	}
-	t := tailer{disk: machineDisk(l.Disk(o.node)), out: a.process.Out, places: map[string]place{}, prefix: len(files) > 1}
+	t := tailer{disk: disk, out: a.process.Out, places: map[string]place{}, all: o.component == ""}
 	for _, name := range sortedKeys(files) {
 		if err := t.start(name, files[name], o.tail); err != nil {
 			return err
@@ -104,12 +106,12 @@ func (d machineDisk) open(name string) (*os.File, error) {
 	return root.Open(name)
 }
 
-// logFiles are the logs on a machine's disk by component; "console" is its init's.
-func logFiles(l *lab.Lab, node string) (map[string]string, error) {
+// logs are the files of those on the disk by component; "console" is the init's.
+func (d machineDisk) logs() (map[string]string, error) {
 	files := map[string]string{"console": lab.ConsoleLog}
-	entries, err := fs.ReadDir(machineDisk(l.Disk(node)), lab.LogDir)
+	entries, err := fs.ReadDir(d, lab.LogDir)
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
-		return nil, fmt.Errorf("cannot list the logs of %s: %w", node, err)
+		return nil, fmt.Errorf("cannot list the logs of %s: %w", filepath.Base(string(d)), err)
 	}
 	for _, e := range entries {
 		name, isLog := strings.CutSuffix(e.Name(), ".log")
@@ -134,7 +136,7 @@ type tailer struct {
 	disk   machineDisk
 	out    io.Writer
 	places map[string]place // by component
-	prefix bool
+	all    bool             // logs are printed, those that begin later too, each line after its component
 }
 
 // place is how far a log has been printed.
@@ -187,7 +189,7 @@ func (t *tailer) lastPart(path string) (string, os.FileInfo) {
 }
 
 func (t *tailer) write(name string, data []byte) error {
-	if !t.prefix {
+	if !t.all {
 		_, err := t.out.Write(data)
 		return err
 	}
@@ -201,7 +203,7 @@ func (t *tailer) write(name string, data []byte) error {
 	return lines.Err()
 }
 
-// follow prints what is added until ctx ends, also across a rotation.
+// follow prints what is added until ctx ends or the machine is removed, also across a rotation.
 func (t *tailer) follow(ctx context.Context, files map[string]string) error {
 	tick := time.NewTicker(200 * time.Millisecond)
 	defer tick.Stop()
@@ -210,6 +212,13 @@ func (t *tailer) follow(ctx context.Context, files map[string]string) error {
 		case <-ctx.Done():
 			return nil
 		case <-tick.C:
+		}
+		if _, err := os.Stat(string(t.disk)); errors.Is(err, fs.ErrNotExist) {
+			return nil
+		}
+		if t.all {
+			now, _ := t.disk.logs() // those that are known go on
+			maps.Copy(files, now)
 		}
 		for _, name := range sortedKeys(files) {
 			if err := t.grow(name, files[name]); err != nil {
@@ -261,7 +270,7 @@ func (a *app) completeLogs(cmd *cobra.Command, args []string, word string) ([]st
 	if err != nil {
 		return nil, cobra.ShellCompDirectiveError
 	}
-	files, err := logFiles(l, args[0])
+	files, err := machineDisk(l.Disk(args[0])).logs()
 	if err != nil {
 		return nil, cobra.ShellCompDirectiveError
 	}

@@ -12,6 +12,9 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"kuorum/internal/host"
+	"kuorum/internal/lab"
 )
 
 // TestTailer follows a log that grows, is rotated and emptied, and one that
@@ -68,7 +71,7 @@ func TestTailer(t *testing.T) {
 	write("a\nb\n")
 	step(start, "b\n")
 	step(tail.grow, "")
-	tail.prefix = true
+	tail.all = true
 	write("a\nb\nlast\nlines")
 	step(tail.grow, fmt.Sprintf("%-24s last\n%-24s lines\n", "etcd", "etcd"))
 }
@@ -107,7 +110,7 @@ func TestTailerEndsWithItsContext(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		tail := tailer{disk: "/nowhere", out: &bytes.Buffer{}, places: map[string]place{}}
+		tail := tailer{disk: machineDisk(t.TempDir()), out: &bytes.Buffer{}, places: map[string]place{}}
 		if err := tail.follow(ctx, map[string]string{"etcd": "etcd.log"}); err != nil {
 			t.Errorf("the end of following is no error: %v", err)
 		}
@@ -132,4 +135,23 @@ func TestPipeAmongLogs(t *testing.T) {
 	case <-time.After(10 * time.Second):
 		t.Error("it waits")
 	}
+}
+
+// TestTailerFollowsAMachinesLife: components start one after the other, and a script waits for the end.
+func TestTailerFollowsAMachinesLife(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		var out bytes.Buffer
+		dir, done := t.TempDir(), make(chan error, 2)
+		time.AfterFunc(time.Second, func() { done <- host.WriteFile(filepath.Join(dir, lab.LogDir, "etcd.log"), []byte("begun\n"), 0o600) })
+		time.AfterFunc(2*time.Second, func() { done <- os.RemoveAll(dir) })
+		tail := tailer{disk: machineDisk(dir), out: &out, places: map[string]place{}, all: true}
+		if err := errors.Join(tail.follow(ctx, map[string]string{}), ctx.Err(), <-done, <-done); err != nil {
+			t.Error(err)
+		}
+		if got := strings.Join(strings.Fields(out.String()), " "); got != "etcd begun" {
+			t.Errorf("got %q", got)
+		}
+	})
 }
