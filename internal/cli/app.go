@@ -229,15 +229,7 @@ func (a *app) choose(store lab.Store) (string, error) {
 }
 
 func (a *app) currentContext(names []string) string {
-	k, err := a.kubeconfig()
-	if err != nil {
-		return ""
-	}
-	current, err := k.Current()
-	if err != nil {
-		return "" // no file, or one that kubectl itself will complain about
-	}
-	name, ours := strings.CutPrefix(current, "kuorum-")
+	name, ours := strings.CutPrefix(kubeconfig.ListOf(a.process.Env, a.home).Current(), "kuorum-")
 	if !ours || !slices.Contains(names, name) {
 		return ""
 	}

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -17,6 +18,7 @@ import (
 	"kuorum/internal/cluster"
 	"kuorum/internal/component"
 	"kuorum/internal/host"
+	"kuorum/internal/kubeconfig"
 	"kuorum/internal/lab"
 	"kuorum/internal/membership"
 )
@@ -103,6 +105,7 @@ func etcdctlEnv(args, endpoints []string, keys component.EtcdFiles) map[string]s
 	}
 	env := map[string]string{
 		"ETCDCTL_ENDPOINTS": strings.Join(endpoints, ","), "ETCDCTL_CACERT": keys.CA, "ETCDCTL_CERT": keys.Cert, "ETCDCTL_KEY": keys.Key,
+		"NO_PROXY": "*", // as for API servers; from a lab's network none could be reached
 	}
 	for _, arg := range args {
 		if flag, is := strings.CutPrefix(arg, "--"); is {
@@ -152,17 +155,17 @@ func (a *app) tool(cmd *cobra.Command, name string, args []string) error {
 // kubectl becomes the tool with the lab's own kubeconfig. Only root may read that; a user for whom sudo has made the lab
 // has the context in his, and mostly it is his current one.
 func (a *app) kubectl(l *lab.Lab, args []string) error {
+	env := map[string]string{"KUORUM_CLUSTER": l.Name} // a plugin may call us, also by the name kubectl
 	f, err := os.Open(l.Kubeconfig())
 	if err == nil {
 		if l.LacksAPI(a.context) {
 			a.talk("warning: no API server is ready in lab %s: what needs one may take a minute to fail\n  see: kuorum status\n", l.Name)
 		}
-		files := a.kubeconfigs(l.UserKubeconfig(), l.Kubeconfig())
-		return errors.Join(f.Close(), a.becomeBundled("kubectl", args, map[string]string{"KUBECONFIG": files}))
+		env["KUBECONFIG"] = a.kubeconfigs(l.UserKubeconfig(), l.Kubeconfig())
+		return errors.Join(f.Close(), a.becomeBundled("kubectl", args, env))
 	}
-	own, wrong := a.kubeconfig()
-	if current, err := own.Current(); wrong == nil && err == nil && current == l.Context() {
-		return a.becomeBundled("kubectl", args, nil)
+	if l.IsCurrent(kubeconfig.ListOf(a.process.Env, a.home)) {
+		return a.becomeBundled("kubectl", args, env)
 	}
 	return &cluster.Problem{What: "labs belong to root", Err: err}
 }
@@ -309,8 +312,11 @@ func (a *app) becomeBundled(name string, args []string, env map[string]string) e
 }
 
 // bundled is the path of an unpacked program. What an earlier command
-// unpacked is used as it is: `up` verifies it.
+// unpacked is used as it is: `up` verifies it. It fails after a ^C, of which the program would not hear.
 func (a *app) bundled(name string) (string, error) {
+	if err := context.Cause(a.context); err != nil {
+		return "", err
+	}
 	store, err := a.store()
 	if err != nil {
 		return "", err
@@ -330,12 +336,13 @@ func (a *app) bundled(name string) (string, error) {
 	return filepath.Join(dir, "bin", name), nil
 }
 
-// environ is our environment with vars that the caller has not set himself,
-// KUBECONFIG in any case. No name is there twice: programs would see the
-// first, the caller's.
+// environ is our environment with vars that the caller has not set himself; those that say which cluster is
+// meant, and by which way, in any case. No name is there twice: programs would see the first, the caller's.
 func (a *app) environ(vars map[string]string) []string {
 	set := maps.Clone(vars)
-	maps.DeleteFunc(set, func(key, _ string) bool { return a.process.Env(key) != "" && key != "KUBECONFIG" })
+	maps.DeleteFunc(set, func(key, _ string) bool {
+		return a.process.Env(key) != "" && !slices.Contains([]string{"KUBECONFIG", "KUORUM_CLUSTER", "NO_PROXY"}, key)
+	})
 	var env []string
 	for _, variable := range a.process.Environ {
 		key, _, _ := strings.Cut(variable, "=")

@@ -347,6 +347,11 @@ func (l *Lab) IsIn(k kubeconfig.File) (bool, error) {
 	return server != "" && !l.State.namesake(server), err
 }
 
+// IsCurrent tells whether kubectl works on this lab by those files, and on no other of its name.
+func (l *Lab) IsCurrent(files kubeconfig.List) bool {
+	return files.Current() == l.Context() && !l.State.namesake(files.Server(l.Context()))
+}
+
 // firstDifference names the first line in which two texts differ.
 func firstDifference(have, want string) string {
 	a, b := strings.Split(have, "\n"), strings.Split(want, "\n")
