@@ -11,6 +11,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 	"syscall"
 	"time"
@@ -303,6 +304,7 @@ func (u *Up) spawn(ctx context.Context, api, held *os.File) error {
 	defer outside.Close()
 	cmd.ExtraFiles = []*os.File{api, write, held, outside}
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Cloneflags: host.NetworkNamespace}
+	passOnNothing()
 	err = cmd.Start()
 	_ = write.Close() // ours; the child has its own
 	if err != nil {
@@ -321,6 +323,17 @@ func (u *Up) spawn(ctx context.Context, api, held *os.File) error {
 		return &cluster.Problem{What: "cannot start lab " + u.lab.Name, Why: answer.Error, Log: u.lab.path("lab.log")}
 	}
 	return cmd.Process.Release()
+}
+
+// passOnNothing keeps the descriptors that our caller has left open from our children: his lock, or the pipe
+// whose end he waits for, would be held for as long as the lab runs.
+func passOnNothing() {
+	open, _ := os.ReadDir("/proc/self/fd") // no lab comes this far without /proc
+	for _, entry := range open {
+		if fd, err := strconv.Atoi(entry.Name()); err == nil && fd > syscall.Stderr {
+			syscall.CloseOnExec(fd)
+		}
+	}
 }
 
 func (u *Up) merge(context.Context) error {
