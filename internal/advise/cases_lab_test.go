@@ -1,6 +1,7 @@
 package advise
 
 import (
+	"strings"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
@@ -60,5 +61,14 @@ func TestWhatIsBrokenOnPurposeIsHealed(t *testing.T) {
 		if diff := cmp.Diff(c.want, got); diff != "" {
 			t.Errorf("%s (-want +got):\n%s", name, diff)
 		}
+	}
+}
+
+func TestWhoseCertificateHasEndedIsNotStarted(t *testing.T) {
+	w := wellWorld(t, 3, 1)
+	w.lose("w1")
+	w.report("w1").Expired = true
+	if found := w.review().Findings; len(found) != 1 || !strings.Contains(found[0].Do, codeCertificateExpired) {
+		t.Errorf("got %+v", found)
 	}
 }

@@ -54,11 +54,12 @@ const (
 )
 
 // revive is the commands that bring those nodes back: start for each, unless it was broken on purpose.
+// Where only the dates of certificates are wrong, it is a sentence.
 func (v *view) revive(start string, nodes ...string) string {
 	var commands, faults []string
 	for _, name := range nodes {
 		r := v.report(name)
-		if len(r.Faults) == 0 {
+		if len(r.Faults) == 0 && !r.Expired {
 			commands = append(commands, start+name)
 		}
 		for _, f := range r.Faults {
@@ -67,6 +68,9 @@ func (v *view) revive(start string, nodes ...string) string {
 	}
 	if slices.Sort(faults); len(faults) > 0 {
 		commands = append(commands, "kuorum fault heal "+strings.Join(slices.Compact(faults), " "))
+	}
+	if len(commands) == 0 && len(nodes) > 0 {
+		return "Check the clocks. If they are right, a lab that is stopped and started has new certificates: docs/findings.md has the steps, at certificate-expired."
 	}
 	return strings.Join(commands, "; ")
 }

@@ -7,6 +7,7 @@ import (
 	"bytes"
 	"context"
 	"crypto/tls"
+	"crypto/x509"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -83,7 +84,7 @@ func (c *Client) Report(ctx context.Context, n cluster.Node) cluster.NodeReport 
 		report.Status, err = readStatus(resp)
 	}
 	if err != nil {
-		report.Error = Explain(err)
+		report.Error, report.Expired = Explain(err), expiredHere(err) || expiredThere(err)
 		return report
 	}
 	report.ClockOffset = clockOffset(asked, time.Now(), report.Status.Time)
@@ -205,10 +206,24 @@ func Explain(err error) string {
 		return "the machine answers, but its agent is stopping the node, or starting anew"
 	case errors.Is(err, syscall.EHOSTUNREACH), errors.Is(err, syscall.ENETUNREACH):
 		return "there is no way to it: the machine is off or cut off, or a firewall refuses"
+	case expiredThere(err):
+		return "by its clock the certificate of who asks has ended, or has not begun"
 	case errors.As(err, &certificate):
 		return "its agent's certificate is not accepted: " + certificate.Err.Error()
 	case errors.Is(err, context.DeadlineExceeded), errors.As(err, &network) && network.Timeout():
 		return fmt.Sprintf("no answer within %v: the machine is off, cut off or frozen", patience)
 	}
 	return err.Error()
+}
+
+// expiredHere tells whether an agent's certificate has ended by our clock, or has not begun.
+func expiredHere(err error) bool {
+	invalid, ok := errors.AsType[x509.CertificateInvalidError](err)
+	return ok && invalid.Reason == x509.Expired
+}
+
+// expiredThere tells whether an agent says that of ours. crypto/tls exports no type for the alerts that it gets.
+func expiredThere(err error) bool {
+	const certificateExpired = tls.AlertError(45) // RFC 8446, section 6
+	return strings.HasSuffix(err.Error(), "remote error: "+certificateExpired.Error())
 }

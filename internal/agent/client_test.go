@@ -107,3 +107,22 @@ func TestNoRedirectIsFollowed(t *testing.T) {
 		t.Errorf("its status: %+v", r)
 	}
 }
+
+// TestReportOfAWrongClock: a machine that has booted in 1970 is on, and must not be taken for one that is off.
+func TestReportOfAWrongClock(t *testing.T) {
+	before := func() time.Time { return time.Unix(-1, 0) } // httptest's certificate
+	for says, clock := range map[string]struct{ agent, asker func() time.Time }{"by its clock": {agent: before}, "is not accepted": {asker: before}} {
+		node := httptest.NewUnstartedServer(nil)
+		node.TLS = &tls.Config{ClientAuth: tls.VerifyClientCertIfGiven, Time: clock.agent, MinVersion: tls.VersionTLS13}
+		node.StartTLS()
+		t.Cleanup(node.Close)
+		config := &tls.Config{RootCAs: x509.NewCertPool(), Certificates: node.TLS.Certificates, Time: clock.asker, MinVersion: tls.VersionTLS13}
+		config.RootCAs.AddCert(node.Certificate())
+		client := NewClient(config, func(ctx context.Context, _ string) (net.Conn, error) {
+			return new(net.Dialer).DialContext(ctx, "tcp", node.Listener.Addr().String())
+		})
+		if r := client.Report(t.Context(), cluster.Node{Address: "127.0.0.1"}); !r.Expired || !strings.Contains(r.Error, says) {
+			t.Errorf("got %+v, want %q", r, says)
+		}
+	}
+}

@@ -251,6 +251,8 @@ type NodeReport struct {
 	// nil then.
 	Error  string      `json:"error,omitempty"`
 	Status *NodeStatus `json:"status,omitempty"`
+	// Expired tells that Error is about the dates of a certificate, its own or the asker's: a clock may be wrong.
+	Expired bool `json:"expired,omitempty"`
 	// ClockOffset is by how much the node's clock is ahead of the asker's, to
 	// half of the answer's time.
 	ClockOffset Duration `json:"clockOffset"`

@@ -77,8 +77,9 @@ type MachineStatus struct {
 	PID     int          `json:"pid,omitempty"` // of its init, as the host sees it
 	// Stopping tells that it shuts down.
 	Stopping bool                `json:"stopping,omitempty"`
-	Agent    *cluster.NodeStatus `json:"agent,omitempty"` // nil when the agent does not answer
-	Error    string              `json:"error,omitempty"` // why it does not
+	Agent    *cluster.NodeStatus `json:"agent,omitempty"`   // nil when the agent does not answer
+	Error    string              `json:"error,omitempty"`   // why it does not
+	Expired  bool                `json:"expired,omitempty"` // see cluster.NodeReport
 	// ClockOffset is by how much its clock is ahead of the host's.
 	ClockOffset cluster.Duration `json:"clockOffset"`
 }
@@ -91,7 +92,7 @@ func (s Status) Reports(faults ...fault.Fault) []cluster.NodeReport {
 		if !m.Node {
 			continue
 		}
-		report := cluster.NodeReport{Name: m.Name, Role: m.Role, Address: m.Address, Error: m.Error, Status: m.Agent, ClockOffset: m.ClockOffset}
+		report := cluster.NodeReport{Name: m.Name, Role: m.Role, Address: m.Address, Error: m.Error, Expired: m.Expired, Status: m.Agent, ClockOffset: m.ClockOffset}
 		if m.Power == PowerOff {
 			report.Error = "the machine is off"
 		} else {

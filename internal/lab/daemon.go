@@ -395,5 +395,5 @@ func (d *daemon) ask(ctx context.Context, s *MachineStatus) {
 		return
 	}
 	report := agents.Report(ctx, cluster.Node{Name: s.Name, Role: s.Role, Address: s.Address})
-	s.Agent, s.Error, s.ClockOffset = report.Status, report.Error, report.ClockOffset
+	s.Agent, s.Error, s.Expired, s.ClockOffset = report.Status, report.Error, report.Expired, report.ClockOffset
 }
