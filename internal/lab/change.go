@@ -55,7 +55,7 @@ func (l *Lab) Nodes() *cluster.Spec {
 // isNode tells whether a machine is a node: its disk says so. Of one without a
 // disk nothing else is known.
 func (l *Lab) isNode(name string) bool {
-	etc := filepath.Join(l.machineDir(name), "etc/kuorum")
+	etc := l.etc(name)
 	if _, err := os.Stat(etc); err != nil {
 		return true
 	}
@@ -140,7 +140,7 @@ func (d *daemon) add(ctx context.Context, node cluster.Node) (cluster.Node, erro
 	if err != nil {
 		return node, err
 	}
-	m.whenOff = d.faults.MachineOff
+	m.beforeOn, m.whenOff = d.letIn, d.faults.MachineOff
 	d.setMachines(append(slices.Clone(d.list()), m))
 	if err := errors.Join(d.change(spec), d.faults.Refresh(ctx), m.Start(ctx)); err != nil {
 		return node, errors.Join(err, d.drop(context.WithoutCancel(ctx), m))
@@ -157,7 +157,7 @@ func (d *daemon) plan(spec *cluster.Spec, node cluster.Node) (*Machine, error) {
 	if err := os.RemoveAll(d.lab.machineDir(node.Name)); err != nil { // of an interrupted removal
 		return nil, fmt.Errorf("cannot clear the disk of %s: %w", node.Name, err)
 	}
-	if err := os.MkdirAll(filepath.Join(d.lab.machineDir(node.Name), "etc/kuorum"), 0o755); err != nil {
+	if err := os.MkdirAll(d.lab.etc(node.Name), 0o755); err != nil {
 		return nil, fmt.Errorf("cannot make the disk of %s: %w", node.Name, err)
 	}
 	grown := *d.lab

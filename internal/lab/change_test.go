@@ -17,6 +17,7 @@ import (
 
 	"kuorum/internal/cluster"
 	"kuorum/internal/fault"
+	"kuorum/internal/membership"
 )
 
 // testDaemon is a lab's process as far as it goes without namespaces: its
@@ -262,5 +263,20 @@ func TestEndsOneRunAlone(t *testing.T) {
 	}
 	if err := next.Process.Signal(syscall.Signal(0)); err != nil {
 		t.Errorf("the next run has ended: %v", err)
+	}
+}
+
+// TestLateComerIsLetIn: the first server was off when the worker joined, and does not know it.
+func TestLateComerIsLetIn(t *testing.T) {
+	made := time.Now().AddDate(-2, 0, 0)
+	l, err := Store{Root: t.TempDir()}.create(nil, newSpec(t, 2, 1), 26443, made)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := errors.Join(membership.WriteSpec(l.etc("cp1"), newSpec(t, 2, 0)), os.Chtimes(l.etc("cp1")+"/cluster.yaml", made, made)); err != nil {
+		t.Fatal(err)
+	}
+	if renewed, err := l.letNodeIn("w1", l.Spec.Spec.Nodes, time.Now()); !renewed {
+		t.Errorf("it stays out: %v", err)
 	}
 }

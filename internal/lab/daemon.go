@@ -117,7 +117,7 @@ func (s Store) prepare(ctx context.Context, name, bundle string, log *slog.Logge
 		if err != nil {
 			return nil, nil, err
 		}
-		m.whenOff = d.faults.MachineOff
+		m.beforeOn, m.whenOff = d.letIn, d.faults.MachineOff
 		d.machines = append(d.machines, m)
 	}
 	if _, err := d.agentsNow(); err != nil {

@@ -9,6 +9,7 @@ import (
 	"io/fs"
 	"log/slog"
 	"net"
+	"net/netip"
 	"os"
 	"os/signal"
 	"path/filepath"
@@ -23,6 +24,20 @@ import (
 	"kuorum/internal/host"
 	"kuorum/internal/supervise"
 )
+
+// blueprint is what a machine's first process is told before it becomes the
+// machine's init. It goes over the socket that stays between it and the lab.
+type blueprint struct {
+	Root        host.Root
+	Hostname    string
+	Hosts       string // /etc/hosts
+	Address     netip.Prefix
+	Gateway     netip.Addr
+	IPv6        netip.Prefix // the network in which the machine has the twin of Address; zero: none
+	Agent       []string     // argv
+	Tools       []string     // names that our own program is also called by
+	Hierarchies []host.Hierarchy
+}
 
 // wireFD is the number of the socket to the lab process in a machine's first
 // process.

@@ -5,9 +5,6 @@
 package lab
 
 import (
-	"bytes"
-	"crypto/tls"
-	"encoding/hex"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -25,8 +22,7 @@ import (
 	"kuorum/internal/cluster"
 	"kuorum/internal/component"
 	"kuorum/internal/host"
-	"kuorum/internal/keyring"
-	"kuorum/internal/kubeconfig"
+	"kuorum/internal/labpki"
 	"kuorum/internal/membership"
 	"kuorum/internal/pki"
 )
@@ -178,83 +174,76 @@ func (l *Lab) writeKeys(external *pki.ExternalEtcd, now time.Time) error {
 	}
 	set.External = external
 	set.LeafLife = time.Duration(l.Spec.Spec.Certificates.Life)
-	if err := l.writeSet(set); err != nil {
-		return err
-	}
 	for _, node := range l.Spec.Spec.Nodes {
 		if err := l.writeNode(set, node, now); err != nil {
 			return err
 		}
 	}
-	return l.writeClients(set, now)
+	return l.ownKeys().Write(set, now)
 }
 
-func (l *Lab) writeSet(set *pki.Set) error {
-	for name, data := range set.Files() {
-		if err := host.WriteFile(l.path("pki", name), data, 0o600); err != nil {
-			return err
+func (l *Lab) ownKeys() labpki.Host {
+	return labpki.Host{Authorities: l.path("pki"), Clients: l.Client(""), Kubeconfig: l.Kubeconfig(), Server: l.Server(), Context: l.Context()}
+}
+
+// serverKeys is labpki.Youngest of those of the machines that are servers of the cluster.
+func (l *Lab) serverKeys(machines []cluster.Node) (set *pki.Set, of string, err error) {
+	var servers []string
+	for _, m := range machines {
+		if m.Role == cluster.RoleServer && l.isNode(m.Name) {
+			servers = append(servers, l.etc(m.Name))
 		}
 	}
-	return nil
+	return labpki.Youngest(servers)
 }
 
 // FollowAuthorities takes the authorities as a server of the lab has them on
 // its disk, and makes what the host's own clients use anew by them.
 func (l *Lab) FollowAuthorities(now time.Time) error {
-	set, err := l.serverKeys()
+	set, _, err := l.serverKeys(l.Spec.Spec.Nodes)
 	if err != nil {
 		return fmt.Errorf("cannot follow the authorities of lab %q: %w", l.Name, err)
 	}
-	return errors.Join(l.writeSet(set), l.writeClients(set, now))
+	return l.ownKeys().Write(set, now)
 }
 
-// serverKeys are those of the first server that signs with the youngest authority: one that was removed while it was
-// off has missed what came after.
-func (l *Lab) serverKeys() (youngest *pki.Set, err error) {
-	err = errors.New("it has no server whose keys can be read")
-	for _, server := range l.Nodes().Servers() {
-		set, unread := keyring.Keys(filepath.Join(l.Disk(server.Name), "etc/kuorum"))
-		err = errors.Join(err, unread)
-		if unread == nil && (youngest == nil || set.Cluster.NotAfter().After(youngest.Cluster.NotAfter())) {
-			youngest = set
-		}
-	}
-	if youngest == nil {
-		return nil, err
-	}
-	return youngest, nil
-}
-
-// letHostIn is FollowAuthorities if the servers would not let the host's own
-// clients in, or not for long: the authorities were replaced from inside of a
-// machine, the clients' certificates are old, or `kubectl config` has changed theirs. That no server's keys can be
+// letHostIn is FollowAuthorities where that is needed. That no server's keys can be
 // read is no error: they are to be powered on, and mend them then.
 func (l *Lab) letHostIn(now time.Time) error {
-	set, err := l.serverKeys()
+	set, _, err := l.serverKeys(l.Spec.Spec.Nodes)
 	if err != nil {
 		return nil //nolint:nilerr // the server that is to be powered on says so
 	}
-	good := l.clientCounts("endpoint", "ca.crt", set.Cluster, now) && l.clientCounts("agent", "agent-ca.crt", set.Agents, now) &&
-		(set.External != nil || l.clientCounts("etcd", "etcd-ca.crt", set.Etcd, now))
-	if good && (kubeconfig.File{Path: l.Kubeconfig()}).LeadsTo(l.Server()) {
-		return nil
-	}
-	return l.FollowAuthorities(now)
+	return l.ownKeys().LetIn(set, now)
 }
 
-// clientCounts tells whether one of the host's own clients trusts what an
-// authority's servers do, was signed by it, and is not due to be renewed.
-func (l *Lab) clientCounts(name, ca string, by *pki.Authority, now time.Time) bool {
-	trusted, err := os.ReadFile(l.Client(ca))
-	if err != nil || !bytes.Equal(trusted, by.Bundle()) {
-		return false
+// letNodeIn is labpki.LetNodeIn for one of the machines, which is off. Of servers with the same keys
+// it goes by the one that has last heard who is a node.
+func (l *Lab) letNodeIn(name string, machines []cluster.Node, now time.Time) (bool, error) {
+	set, of, err := l.serverKeys(slices.SortedFunc(slices.Values(machines), func(a, b cluster.Node) int {
+		return membership.SpecWritten(l.etc(b.Name)).Compare(membership.SpecWritten(l.etc(a.Name)))
+	}))
+	if err != nil || !l.isNode(name) {
+		return false, err
 	}
-	pair, err := tls.LoadX509KeyPair(l.Client(name+".crt"), l.Client(name+".key"))
-	if err != nil || pki.Due(pair.Leaf.NotBefore, pair.Leaf.NotAfter, now) {
-		return false
+	server, err := membership.Read(of)
+	if err != nil {
+		return false, err
 	}
-	signers, err := pki.Authorities(by.Pair().Cert)
-	return err == nil && hex.EncodeToString(pair.Leaf.AuthorityKeyId) == signers[0]
+	return labpki.LetNodeIn(l.etc(name), name, *set, server.Spec, now)
+}
+
+// letIn is letNodeIn for a machine that is about to start. It starts in any case: on its console people can mend it.
+func (d *daemon) letIn(name string) {
+	var machines []cluster.Node
+	for _, m := range d.list() {
+		machines = append(machines, m.Node)
+	}
+	if renewed, err := d.lab.letNodeIn(name, machines, time.Now()); err != nil {
+		d.log.Warn("a machine starts with the certificates that it has", "name", name, "error", err)
+	} else if renewed {
+		d.log.Info("a machine starts with new certificates: it could not have asked for them", "name", name)
+	}
 }
 
 // writeNode puts a machine's own files on its disk.
@@ -263,50 +252,7 @@ func (l *Lab) writeNode(set *pki.Set, node cluster.Node, now time.Time) error {
 	if err != nil {
 		return err
 	}
-	etc := filepath.Join(l.machineDir(node.Name), "etc/kuorum")
-	return membership.Disk{Spec: l.Spec, Name: node.Name, Files: files, Initial: component.Founders(l.Spec)}.Write(etc)
-}
-
-// writeClients makes what the host's own clients use: the administrator's
-// kubeconfig, and certificates for etcd, for the agents' API and for the
-// forwarder, which asks API servers how they are.
-func (l *Lab) writeClients(set *pki.Set, now time.Time) error {
-	admin, err := set.AdminPair(now)
-	if err != nil {
-		return err
-	}
-	config, err := pki.Kubeconfig(l.Server(), l.Context(), admin, set.Cluster.Bundle())
-	if err != nil {
-		return err
-	}
-	etcd, err := set.EtcdClientPair("kuorum-admin", now)
-	if err != nil {
-		return err
-	}
-	etcdCA := set.Etcd.Bundle()
-	if set.External != nil {
-		etcd, etcdCA = set.External.Client, set.External.CA
-	}
-	agent, err := set.AgentClientPair("kuorum-admin", now)
-	if err != nil {
-		return err
-	}
-	endpoint, err := set.EndpointPair(now)
-	if err != nil {
-		return err
-	}
-	return errors.Join(
-		host.WriteFile(l.Kubeconfig(), config, 0o600),
-		host.WriteFile(l.path("clients/ca.crt"), set.Cluster.Bundle(), 0o644),
-		host.WriteFile(l.path("clients/endpoint.crt"), endpoint.Cert, 0o600),
-		host.WriteFile(l.path("clients/endpoint.key"), endpoint.Key, 0o600),
-		host.WriteFile(l.path("clients/etcd-ca.crt"), etcdCA, 0o644),
-		host.WriteFile(l.path("clients/etcd.crt"), etcd.Cert, 0o600),
-		host.WriteFile(l.path("clients/etcd.key"), etcd.Key, 0o600),
-		host.WriteFile(l.path("clients/agent-ca.crt"), set.Agents.Bundle(), 0o644),
-		host.WriteFile(l.path("clients/agent.crt"), agent.Cert, 0o600),
-		host.WriteFile(l.path("clients/agent.key"), agent.Key, 0o600),
-	)
+	return membership.Disk{Spec: l.Spec, Name: node.Name, Files: files, Initial: component.Founders(l.Spec)}.Write(l.etc(node.Name))
 }
 
 // Server is the address of the API as the host's clients see it.
@@ -348,6 +294,8 @@ func (l *Lab) path(names ...string) string {
 }
 
 func (l *Lab) machineDir(node string) string { return l.path("machines", node) }
+
+func (l *Lab) etc(node string) string { return filepath.Join(l.machineDir(node), component.EtcDir) }
 
 // cgroupPath is a control group of this very lab: elsewhere on the host (KUORUM_STATE) there
 // may be others of its name. It is the same by whichever link the lab is found.

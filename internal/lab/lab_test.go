@@ -181,7 +181,7 @@ func TestUpLetsTheHostIn(t *testing.T) {
 		}},
 		{"a key of another certificate", func() error { return os.WriteFile(l.Client("agent.key"), readFile(t, l.Client("endpoint.key")), 0o600) }},
 		{"a certificate that has expired", func() error {
-			set, err := l.serverKeys()
+			set, err := keyring.Keys(etc)
 			if err != nil {
 				return err
 			}

@@ -41,20 +41,6 @@ func kubeletSysctls() map[string]string {
 	}
 }
 
-// blueprint is what a machine's first process is told before it becomes the
-// machine's init. It goes over the socket that stays between it and the lab.
-type blueprint struct {
-	Root        host.Root
-	Hostname    string
-	Hosts       string // /etc/hosts
-	Address     netip.Prefix
-	Gateway     netip.Addr
-	IPv6        netip.Prefix // the network in which the machine has the twin of Address; zero: none
-	Agent       []string     // argv
-	Tools       []string     // names that our own program is also called by
-	Hierarchies []host.Hierarchy
-}
-
 // Machine is one lab machine: a set of namespaces with a disk directory that
 // outlives them.
 type Machine struct {
@@ -67,6 +53,8 @@ type Machine struct {
 	etcd  bool // it has a member
 	exe   string
 	log   string
+	// beforeOn, if there is one, may write to the disk each time that the machine is about to start.
+	beforeOn func(name string)
 	// whenOff, if there is one, is told each time that the machine has gone off.
 	whenOff func(name string, at time.Time)
 
@@ -103,6 +91,9 @@ func (m *Machine) Start(ctx context.Context) error {
 	defer cancel()
 	if err := m.group.Remove(limited); err != nil {
 		return err
+	}
+	if m.beforeOn != nil {
+		m.beforeOn(m.Node.Name)
 	}
 	if err := m.group.Create(); err != nil {
 		return err

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"syscall"
+	"time"
 
 	"kuorum/internal/cluster"
 	"kuorum/internal/component"
@@ -81,6 +82,15 @@ func WriteSpec(dir string, spec *cluster.Spec) error {
 		return err
 	}
 	return host.WriteFile(filepath.Join(dir, specFile), text, 0o644)
+}
+
+// SpecWritten is when WriteSpec has last written below dir; zero if that is not known.
+func SpecWritten(dir string) time.Time {
+	info, err := os.Stat(filepath.Join(dir, specFile))
+	if err != nil {
+		return time.Time{}
+	}
+	return info.ModTime()
 }
 
 // Read is what Write has put below dir, but for Files. It returns ErrNoNode

@@ -21,6 +21,9 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+
+	"kuorum/internal/keyring"
+	"kuorum/internal/membership"
 )
 
 // recordedPID reads a component's pid from its agent's record, through the
@@ -275,7 +278,8 @@ func TestStopWithoutAnAgent(t *testing.T) {
 	l.run(t, "lab", "start", "cp2")
 }
 
-// TestStoppedLabComesBack stops a lab whole, with a machine that is frozen, and starts it again with its data.
+// TestStoppedLabComesBack stops a lab whole, with a machine that is frozen, and starts it again with its data,
+// when the certificates of its worker have ended.
 func TestStoppedLabComesBack(t *testing.T) {
 	afterShared(t)
 	l := ownLab(t, "rest", "--servers", "1", "--workers", "1")
@@ -290,11 +294,19 @@ func TestStoppedLabComesBack(t *testing.T) {
 	if left := processesOf("rest"); left != "" {
 		t.Errorf("still running: %s", left)
 	}
-	kuorum(t, "up", "rest")
+	l.endCertificates(t, "w1")
+	l.upUnderALock(t)
 	if got := l.kubectl(t, "get", "configmap", "kept", "-o", "jsonpath={.data.k}"); got != "v" {
 		t.Errorf("the data is %q", got)
 	}
 	l.kubectl(t, "wait", "--for=condition=Failed", "job/endless", "--timeout=60s") // it was cut short, and is not done
+	t.Run("etcdctl asks no proxy", func(t *testing.T) {
+		cmd := tests.command("-c", l.name, "etcdctl", "member", "list")
+		cmd.Env = append(cmd.Environ(), "HTTPS_PROXY=http://127.0.0.1:1", "NO_PROXY=example.org")
+		if r := finish(t, cmd); r.code != 0 {
+			t.Error(r.talk)
+		}
+	})
 	t.Run("a worker stops without the API", l.stopsJobsWithoutTheAPI)
 	t.Run("a new machine has the images", l.newMachineHasImages)
 	t.Run("up mends the kubeconfig", func(t *testing.T) {
@@ -303,6 +315,34 @@ func TestStoppedLabComesBack(t *testing.T) {
 		l.kubectl(t, "get", "configmap", "kept")
 	})
 	t.Run("an agent starts without the API", l.restoresPoliciesWithoutTheAPI)
+}
+
+// endCertificates gives a machine that is off those of half an hour ago, which have lived for 20 minutes.
+func (l *lab) endCertificates(t *testing.T, name string) {
+	t.Helper()
+	set, noKeys := keyring.Keys(l.disk("cp1", "etc/kuorum"))
+	disk, noNode := membership.Read(l.disk(name, "etc/kuorum"))
+	if err := errors.Join(noKeys, noNode); err != nil {
+		t.Fatal(err)
+	}
+	set.LeafLife = 20 * time.Minute
+	node, _ := disk.Spec.Node(name)
+	files, err := set.NodeFiles(disk.Spec, node, time.Now().Add(-30*time.Minute))
+	if err := errors.Join(err, keyring.Write(l.disk(name, "etc/kuorum"), files)); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// upUnderALock is "(flock 9; kuorum up) 9>FILE", after which the lock must be free.
+func (l *lab) upUnderALock(t *testing.T) {
+	t.Helper()
+	up := tests.command("up", l.name)
+	script := []string{"-ec", `(flock 9; "$@") 9>"$0"; flock --verbose --nonblock "$0" true`, filepath.Join(t.TempDir(), "lock")}
+	cmd := exec.CommandContext(t.Context(), "sh", append(script, up.Args...)...)
+	cmd.Env = up.Env
+	if r := finish(t, cmd); r.code != 0 {
+		t.Fatal(r.out, r.talk)
+	}
 }
 
 func processesOf(name string) string {
