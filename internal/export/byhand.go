@@ -96,7 +96,9 @@ func podNetwork(spec *cluster.Spec) []byte {
 	anywhere := netip.MustParsePrefix("0.0.0.0/32")
 	text := string(component.CNI([]netip.Prefix{anywhere}, 0, spec.Spec.Network.LoadBalancers.Addresses...))
 	gate := fmt.Sprintf(",\n    {\"type\": %q}", component.PolicyPlugin) // needs kuorum's agent
-	return []byte(strings.NewReplacer(gate, "", anywhere.String(), noSubnet, `"mtu": 0`, `"mtu": `+noMTU).Replace(text))
+	// No agent clears the records of addresses at boot, and those that a power cut has left empty would stay taken.
+	const ipam, untilBoot = `"type": "host-local"`, `, "dataDir": "/run/cni/networks"`
+	return []byte(strings.NewReplacer(gate, "", ipam, ipam+untilBoot, anywhere.String(), noSubnet, `"mtu": 0`, `"mtu": `+noMTU).Replace(text))
 }
 
 // Machines are the nodes, with what they run.
