@@ -19,6 +19,8 @@ const (
 	CustomDNS = "coredns-custom"
 	// CustomDNSBind is what a server block of CustomDNS must import to be where the Corefile's own is.
 	CustomDNSBind = "kuorum-address"
+	// DNSDepth is the line of a Corefile that ends circles of aliases. Only the bundle's CoreDNS knows it.
+	DNSDepth = "    depth\n"
 	// TrialAddress is where a CoreDNS may be that only tries a configuration.
 	TrialAddress = "127.169.20.10"
 )
@@ -96,7 +98,7 @@ func Corefile(m Machine, address, health string) []byte {
 	upstream := cmp.Or(strings.Join(dns.Upstream, " "), strings.Join(m.Nameservers, " "), ResolvConf)
 	return fmt.Appendf(nil, `(%s) {
     bind %s
-}
+%s}
 .:53 {
     import %s
     errors
@@ -122,6 +124,6 @@ func Corefile(m Machine, address, health string) []byte {
     loadbalance
 }
 import %s
-`, CustomDNSBind, address, CustomDNSBind, health, portDNSReady, dns.Domain, etc("coredns.conf"),
+`, CustomDNSBind, address, DNSDepth, CustomDNSBind, health, portDNSReady, dns.Domain, etc("coredns.conf"),
 		filepath.Join(CustomDNS, "*.override"), upstream, dns.Domain, dns.Domain, filepath.Join(CustomDNS, "*.server"))
 }

@@ -1,6 +1,7 @@
 package export
 
 import (
+	"bytes"
 	"encoding/json"
 	"fmt"
 	"net/netip"
@@ -58,13 +59,16 @@ func byHandFiles(p Plan) ([]File, error) {
 
 // programsOf are those that kuorum runs on a node, with the same flags but for one: its
 // agents write down where the API servers are, and without them they must do so
-// themselves.
+// themselves. CoreDNS may be upstream's own build.
 func programsOf(spec *cluster.Spec, n cluster.Node) []component.Component {
 	all := component.For(component.Machine{
 		Spec: spec, Node: n, Bundle: programsDir, Kuorum: kuorumPath, LowerOOM: true, Initial: component.Founders(spec), Link: anyInterface,
 	})
 	for i := range all {
 		all[i].Args = slices.DeleteFunc(all[i].Args, func(arg string) bool { return arg == "--endpoint-reconciler-type=none" })
+		for j, f := range all[i].Files {
+			all[i].Files[j].Data = bytes.Replace(f.Data, []byte(component.DNSDepth), nil, 1)
+		}
 	}
 	return all
 }

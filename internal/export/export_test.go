@@ -360,6 +360,22 @@ func TestPodsByHandNeedNoAgent(t *testing.T) {
 	if strings.Contains(string(text), component.PolicyPlugin) || !strings.Contains(string(text), "bandwidth") {
 		t.Errorf("%s", text)
 	}
+	if !strings.Contains(string(text), `"dataDir": "/run/`) {
+		t.Errorf("addresses stay taken after a power cut:\n%s", text)
+	}
+}
+
+// TestCorefileByHandIsForAnyCoreDNS: the steps allow upstream's build, which ends at a plugin that it does not know.
+func TestCorefileByHandIsForAnyCoreDNS(t *testing.T) {
+	spec, err := cluster.New("demo", 1, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	programs := programsOf(spec, spec.Spec.Nodes[0])
+	dns := programs[slices.IndexFunc(programs, func(c component.Component) bool { return c.Name == "coredns" })]
+	if text := string(dns.Files[0].Data); !strings.Contains(text, "bind") || strings.Contains(text, "depth") {
+		t.Error(text)
+	}
 }
 
 // filesMade are those that certificates.sh makes for a node.

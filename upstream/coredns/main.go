@@ -1,10 +1,11 @@
 // Command coredns is CoreDNS with the plugins that a cluster's DNS needs and
-// no others: without the cloud providers it is two thirds of the size.
+// no others: without the cloud providers it is two thirds of the size. One plugin is ours, see depth.
 package main
 
 import (
 	"github.com/coredns/coredns/core/dnsserver"
 	"github.com/coredns/coredns/coremain"
+	"github.com/coredns/coredns/plugin"
 	_ "github.com/coredns/coredns/plugin/bind"
 	_ "github.com/coredns/coredns/plugin/cache"
 	_ "github.com/coredns/coredns/plugin/errors"
@@ -23,6 +24,7 @@ import (
 )
 
 func main() {
+	plugin.Register(depthName, setupDepth)
 	// The order in which a query passes through them, as in upstream's
 	// plugin.cfg; a Corefile's own order has no meaning.
 	dnsserver.Directives = []string{
@@ -33,6 +35,7 @@ func main() {
 		"prometheus",
 		"errors",
 		"log",
+		depthName,
 		"loadbalance",
 		"rewrite",
 		"cache",
