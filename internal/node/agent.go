@@ -332,7 +332,7 @@ func (a *Agent) work(group *errgroup.Group, ctx context.Context) { //nolint:revi
 	group.Go(func() error { return a.supervisor.Run(ctx) })
 	if a.machine.Node.Role.RunsPods() {
 		group.Go(func() error { return a.importImages(ctx) })
-		background(group, ctx, func(ctx context.Context) { a.retry(ctx, "keep DNS zones", a.keepZones) }, a.followNameservers, a.keepTables)
+		background(group, ctx, func(ctx context.Context) { a.retry(ctx, "keep DNS zones", a.keepZones) }, a.keepTables)
 		background(group, ctx, ballast.File{Path: component.BallastFile, Log: a.options.Log}.Run)
 	}
 	if a.machine.Node.Role.RunsPods() && a.machine.Spec.ConnectsPods() {

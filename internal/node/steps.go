@@ -209,7 +209,7 @@ func (a *Agent) newTables() *podnet.Tables {
 	}
 }
 
-// keepZones has the machine's DNS serve what the cluster adds to it.
+// keepZones has the machine's DNS serve what the cluster adds to it, and ask whom the machine asks.
 func (a *Agent) keepZones(ctx context.Context) error {
 	api, err := kubeapi.New(filepath.Join(component.EtcDir, "flannel.conf"), askAPI)
 	if err != nil {
@@ -221,7 +221,7 @@ func (a *Agent) keepZones(ctx context.Context) error {
 		Service:  zones.Service{Name: "kubernetes.default.svc." + a.machine.Spec.Spec.DNS.Domain, Address: a.machine.Spec.ServiceIP()},
 		Own:      []string{a.machine.Spec.Spec.DNS.Address, a.machine.Spec.DNSServiceIP().String()},
 		Dir:      component.CustomDNSDir(), Scratch: filepath.Join(component.RunDir, "dns-trial"),
-		Ready: component.DNSReady(), API: api, Log: a.options.Log,
+		OwnCorefile: a.corefile, Ready: component.DNSReady(), API: api, APIReached: component.APIReached(), Log: a.options.Log,
 		Restart: func(ctx context.Context) error { return a.supervisor.Restart(ctx, "coredns", nil) },
 	})
 	a.zones.Store(keeper)
@@ -282,15 +282,12 @@ func nameservers(spec *cluster.Spec) []string {
 	return component.Nameservers(spec, file)
 }
 
-// followNameservers keeps those of CoreDNS the machine's.
-func (a *Agent) followNameservers(ctx context.Context) {
-	corefile := func() component.File {
-		machine := a.machine
-		machine.Spec = a.spec.Load()
-		machine.Nameservers = nameservers(machine.Spec)
-		return component.OwnCorefile(machine)
-	}
-	zones.Upstream{Corefile: corefile, Ready: component.DNSReady(), API: component.APIReached(), Log: a.options.Log}.Run(ctx)
+// corefile is that of this machine's CoreDNS, as it should be now.
+func (a *Agent) corefile() component.File {
+	machine := a.machine
+	machine.Spec = a.spec.Load()
+	machine.Nameservers = nameservers(machine.Spec)
+	return component.OwnCorefile(machine)
 }
 
 // giveAddresses gives Services of type LoadBalancer their addresses, where cluster.yaml has some.

@@ -14,6 +14,9 @@ import (
 // immediately at the next space.
 var word = regexp.MustCompile(`"(?:\\[\s\S]|[^"\\])*"?|#[^\n]*|[^\s\v\x{85}\p{Z}"#][^\s\v\x{85}\p{Z}#]*(?:#[^\s\v\x{85}\p{Z}]*)?`)
 
+// binds is refused before a trial: at the address of the machine's own CoreDNS that would get its share of pods' queries.
+var binds = regexp.MustCompile(`(?m)^[ \t]*bind[ \t]`)
+
 // files are what CoreDNS is to import for the data of the ConfigMap.
 func files(data map[string]string, own []string) (map[string]string, error) {
 	if err := loops(data, own); err != nil {
@@ -23,6 +26,9 @@ func files(data map[string]string, own []string) (map[string]string, error) {
 	for name, text := range data {
 		if !imported.MatchString(name) {
 			continue
+		}
+		if binds.MatchString(text) {
+			return nil, fmt.Errorf("%s: leave out bind: every block is at the address of the cluster's DNS", name)
 		}
 		placed, err := place(text)
 		if err != nil {

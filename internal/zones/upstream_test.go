@@ -1,6 +1,7 @@
 package zones
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"log/slog"
@@ -29,13 +30,13 @@ func TestUpstreamWaitsForTheAPI(t *testing.T) {
 			}
 		}
 		wanted.Store("")
-		go Upstream{
-			Corefile: func() component.File {
+		go New(Config{
+			OwnCorefile: func() component.File {
 				text, _ := wanted.Load().(string)
 				return component.File{Path: path, Data: []byte(text), Mode: 0o600}
 			},
-			Ready: check(&serves), API: check(&api), Log: slog.New(slog.DiscardHandler),
-		}.Run(t.Context())
+			Ready: check(&serves), APIReached: check(&api), API: make(configMap, 1), Dir: t.TempDir(), Log: slog.New(slog.DiscardHandler),
+		}).Run(t.Context())
 		for _, step := range []struct {
 			machine     string
 			api, serves bool
@@ -56,4 +57,31 @@ func TestUpstreamWaitsForTheAPI(t *testing.T) {
 			}
 		}
 	})
+}
+
+// TestZoneKeepsNoNameserversOut: a CoreDNS that cannot load its changed files goes on as it was, and tries no more.
+func TestZoneKeepsNoNameserversOut(t *testing.T) {
+	k, _ := newKeeper(t)
+	office := filepath.Join(t.TempDir(), "resolv.conf")
+	if err := os.WriteFile(office, []byte("nameserver 127.169.20.11\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if err := k.change(t.Context(), map[string]string{"a.server": "a.test:" + port + " {\n forward . " + office + "\n}"}); err != nil {
+		t.Fatal(err)
+	}
+	dns := serve(t, filepath.Dir(k.Dir))
+	dns.await(t, k.Service.Name, "10.96.0.1")
+	if err := os.Remove(office); err != nil {
+		t.Fatal(err)
+	}
+	changed := k.OwnCorefile()
+	changed.Data = bytes.Replace(changed.Data, []byte("errors"), []byte("rewrite name b.test "+k.Service.Name), 1)
+	k.OwnCorefile = func() component.File { return changed }
+	for range 2 {
+		k.followNameservers(t.Context())
+	}
+	dns.await(t, "b.test", "10.96.0.1")
+	if k.Err() == nil {
+		t.Error("nobody is told that the zone is out of service")
+	}
 }

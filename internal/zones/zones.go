@@ -1,7 +1,7 @@
 // Package zones keeps what a cluster adds to its DNS on one machine. It hears from the API of the
 // ConfigMap that has it, and lets the machine's CoreDNS read it once another CoreDNS has begun with
 // it, and still knows Services. What is refused changes nothing: the zones that were there before stay
-// in service, also without the API and after a reboot. Upstream keeps whom it asks for all other names.
+// in service, also without the API and after a reboot. It keeps whom CoreDNS asks for all other names, too.
 package zones
 
 import (
@@ -60,6 +60,9 @@ type Config struct {
 	Restart  func(context.Context) error // has the machine's own begin anew; it fails if none runs
 	API      API
 	Log      *slog.Logger
+
+	OwnCorefile func() component.File       // of the machine's own, as it should be now
+	APIReached  func(context.Context) error // whether this machine reaches an API server
 }
 
 // Keeper keeps the zones of one machine.
@@ -71,6 +74,9 @@ type Keeper struct {
 	waits   time.Time     // since when a change has waited for CoreDNS to be ready; zero: none does
 	pause   time.Duration // settled, but for tests
 	port    string        // of DNS, but for tests
+	// lastCorefile is what OwnCorefile was at the last look.
+	lastCorefile []byte
+	unwritten    time.Time // when the disk has not taken that; each try may cost a trial
 
 	mu      sync.Mutex
 	data    map[string]string // of the ConfigMap
@@ -95,12 +101,19 @@ func (k *Keeper) Run(ctx context.Context) {
 	var following sync.WaitGroup
 	defer following.Wait()
 	following.Go(func() { k.API.Follow(ctx, path, k.heed) })
-	for next := again; ; next = k.align(ctx) {
+	look, nameservers := time.NewTimer(again), time.NewTicker(lookForNameservers)
+	defer look.Stop()
+	defer nameservers.Stop()
+	for {
 		select {
 		case <-ctx.Done():
 			return
+		case <-nameservers.C:
+			k.followNameservers(ctx)
 		case <-k.wake:
-		case <-time.After(next):
+			look.Reset(k.align(ctx))
+		case <-look.C:
+			look.Reset(k.align(ctx))
 		}
 	}
 }
@@ -144,18 +157,23 @@ func (k *Keeper) align(ctx context.Context) time.Duration {
 	if ctx.Err() != nil || errors.Is(err, errNotReady) {
 		return soon
 	}
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	if err != nil && (k.refused == nil || k.refused.Error() != err.Error()) {
-		k.Log.Warn("the DNS zones here are not as the cluster has them", "name", object, "reason", err)
-	}
 	if known || err != nil { // without the API nobody brings back what relieve has removed
-		k.refused = err
+		k.report(err)
 	}
 	if errors.Is(err, errNoAPI) {
 		return awhile
 	}
 	return again
+}
+
+// report has Err say that from now on.
+func (k *Keeper) report(err error) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if err != nil && (k.refused == nil || k.refused.Error() != err.Error()) {
+		k.Log.Warn("the DNS zones here are not as the cluster has them", "name", object, "reason", err)
+	}
+	k.refused = err
 }
 
 // change puts data into service, or leaves all as it is.
@@ -175,9 +193,12 @@ func (k *Keeper) change(ctx context.Context, data map[string]string) error {
 	if err := k.judge(ctx, wanted); err != nil {
 		return err
 	}
+	if k.begins(ctx) { // since the trial has begun
+		return errNotReady
+	}
 	k.Log.Info("the DNS zones change", "from", object, "files", len(wanted))
 	k.written = time.Now()
-	unready := !k.waits.IsZero() && k.Ready(ctx) != nil
+	unready := !k.waits.IsZero()
 	if err := replace(k.Dir, have, wanted); err != nil || !unready {
 		return err
 	}
@@ -216,11 +237,19 @@ func (k *Keeper) judge(ctx context.Context, files map[string]string) error {
 	return fmt.Errorf("%w; hosts and template in an override need fallthrough, and no server block may be for the cluster's domain or one above it", err)
 }
 
-// relieve takes the zones out of service if the machine has no DNS because of them: CoreDNS may refuse
-// today what it took before. They come back when it takes them again.
+// relieve takes the zones out of service if the machine has no DNS because of them.
 func (k *Keeper) relieve(ctx context.Context) error {
+	if k.Ready(ctx) == nil {
+		return nil
+	}
+	return k.dropRefused(ctx)
+}
+
+// dropRefused takes the zones out of service, and says why, if CoreDNS refuses today what it took before. They
+// come back when it takes them again.
+func (k *Keeper) dropRefused(ctx context.Context) error {
 	have, err := read(k.Dir)
-	if err != nil || len(have) == 0 || k.Ready(ctx) == nil {
+	if err != nil || len(have) == 0 {
 		return err
 	}
 	why, refused := errors.AsType[refusal](cmp.Or(loops(have, k.Own), k.try(ctx, have)))

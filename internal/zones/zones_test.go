@@ -99,8 +99,13 @@ func newKeeper(t *testing.T) (*Keeper, configMap) {
 		CoreDNS: coreDNS, Corefile: corefile(t, component.TrialAddress, apiService), Own: []string{own, service},
 		Service: Service{Name: "kubernetes.default.svc.cluster.local", Address: netip.MustParseAddr("10.96.0.1")},
 		Dir:     dir, Scratch: filepath.Join(t.TempDir(), "trial"), API: api, Log: slog.New(slog.DiscardHandler),
-		Ready: func(context.Context) error { return nil },
+		Ready: func(context.Context) error { return nil }, APIReached: func(context.Context) error { return nil },
 	})
+	k.OwnCorefile = func() component.File { // it is as it should be
+		file := component.File{Path: filepath.Join(dir, "../Corefile"), Mode: 0o600}
+		file.Data, _ = os.ReadFile(file.Path)
+		return file
+	}
 	k.pause, k.port = 0, port
 	return k, api
 }
@@ -128,7 +133,8 @@ func TestWhatIsRefused(t *testing.T) {
 		"half a line":          {"a.override", "forward c.test", "plugin/forward: "},
 		"a plugin twice":       {"a.override", "cache 5", "plugin/cache: "},
 		"the root zone":        {"a.server", ".:10053 {\n errors\n}", "is already defined"},
-		"a place of its own":   {"a.server", "a.test:10053 {\n bind 127.0.0.1\n errors\n}", "a.test.:10053 would not be at the address"},
+		"a place of its own":   {"a.server", "a.test:10053 {\n bind 127.0.0.1\n errors\n}", "a.server: leave out bind"},
+		"a place in quotes":    {"a.server", "a.test:10053 {\n \"bind\" 127.0.0.1\n errors\n}", "a.test.:10053 would not be at the address"},
 		"no braces":            {"a.server", "a.test:10053\nerrors", "a.test.:10053 would not be at the address"},
 		"a block that is open": {"a.override", "hosts {\n 192.0.2.1 b.test", "a.override: the braces of its blocks do not match"},
 		"the end of ours":      {"a.override", "}\nb.test:10053 {\n errors", "a.override: the braces of its blocks do not match"},
@@ -151,8 +157,13 @@ func TestWhatIsRefused(t *testing.T) {
 	}
 }
 
-// serve runs a CoreDNS as a machine has it, and returns how to ask it, also whether it is ready.
-func serve(t *testing.T, dir string) (ask func(name string) string, ready func(context.Context) error) {
+// served is a CoreDNS as a machine has it.
+type served struct {
+	*net.Resolver
+	address string
+}
+
+func serve(t *testing.T, dir string) served {
 	t.Helper()
 	n := rand.Uint32()
 	address := net.IPv4(127, byte(1+n%100), byte(n>>8), byte(1+(n>>16)%250)).String()
@@ -164,18 +175,34 @@ func serve(t *testing.T, dir string) (ask func(name string) string, ready func(c
 	resolver := &net.Resolver{PreferGo: true, Dial: func(ctx context.Context, network, _ string) (net.Conn, error) {
 		return new(net.Dialer).DialContext(ctx, network, net.JoinHostPort(address, port))
 	}}
-	ask = func(name string) string {
+	return served{resolver, address}
+}
+
+func (s served) ready(ctx context.Context) error {
+	conn, err := new(net.Dialer).DialContext(ctx, "tcp", net.JoinHostPort(s.address, "6440")) // it listens when all has begun
+	if err != nil {
+		return err
+	}
+	return conn.Close()
+}
+
+// await waits until name is at that address, or at none.
+func (s served) await(t *testing.T, name, want string) {
+	t.Helper()
+	ask := func() string {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		found, _ := resolver.LookupHost(ctx, name+".")
+		found, _ := s.LookupHost(ctx, name+".")
 		return strings.Join(found, " ")
 	}
-	return ask, func(ctx context.Context) error {
-		conn, err := new(net.Dialer).DialContext(ctx, "tcp", net.JoinHostPort(address, "6440")) // it listens when all has begun
-		if err != nil {
-			return err
+	deadline, tick := time.After(30*time.Second), time.NewTicker(100*time.Millisecond)
+	defer tick.Stop()
+	for got := ask(); got != want; got = ask() {
+		select {
+		case <-deadline:
+			t.Fatalf("%s is at %q, want %q", name, got, want)
+		case <-tick.C:
 		}
-		return conn.Close()
 	}
 }
 
@@ -183,8 +210,8 @@ func serve(t *testing.T, dir string) (ask func(name string) string, ready func(c
 func TestZonesInService(t *testing.T) {
 	k, api := newKeeper(t)
 	k.pause = 5 * time.Second // as much longer than it takes to read them again
-	ask, ready := serve(t, filepath.Dir(k.Dir))
-	k.Ready = ready
+	dns := serve(t, filepath.Dir(k.Dir))
+	k.Ready, k.Log = dns.ready, slog.New(slog.NewTextHandler(t.Output(), nil))
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan struct{})
 	go func() {
@@ -203,23 +230,11 @@ func TestZonesInService(t *testing.T) {
 		}
 		heed(kubeapi.Event{Kind: kubeapi.Put, Object: object})
 	}
-	expect := func(when, name, want string) {
-		t.Helper()
-		deadline, tick := time.After(30*time.Second), time.NewTicker(100*time.Millisecond)
-		defer tick.Stop()
-		for got := ask(name); got != want; got = ask(name) {
-			select {
-			case <-deadline:
-				t.Fatalf("%s, %s is at %q, want %q; the keeper says %v", when, name, got, want, k.Err())
-			case <-tick.C:
-			}
-		}
-	}
 	heed(kubeapi.Event{Kind: kubeapi.Begun})
 	put(map[string]string{"a.server": zone("a.test", "192.0.2.1"), "b.override": "hosts {\n 192.0.2.2 b.test\n fallthrough\n}"})
 	heed(kubeapi.Event{Kind: kubeapi.Synced})
-	expect("at first", "www.a.test", "192.0.2.1")
-	expect("at first", "b.test", "192.0.2.2")
+	dns.await(t, "www.a.test", "192.0.2.1")
+	dns.await(t, "b.test", "192.0.2.2")
 
 	before, err := read(k.Dir)
 	if err != nil {
@@ -233,16 +248,16 @@ func TestZonesInService(t *testing.T) {
 	if diff := cmp.Diff(before, after); err != nil || diff != "" {
 		t.Errorf("%v; a broken zone changes what is in service:\n%s", err, diff)
 	}
-	expect("beside a broken one", "www.a.test", "192.0.2.1")
+	dns.await(t, "www.a.test", "192.0.2.1")
 
 	put(map[string]string{"c.server": zone("c.test", "192.0.2.3")})
-	expect("when it is whole", "www.c.test", "192.0.2.3")
-	expect("when it is whole", "www.a.test", "")
+	dns.await(t, "www.c.test", "192.0.2.3")
+	dns.await(t, "www.a.test", "")
 	if err := k.Err(); err != nil {
 		t.Errorf("it still says %v", err)
 	}
 	heed(kubeapi.Event{Kind: kubeapi.Gone})
-	expect("without the ConfigMap", "www.c.test", "")
+	dns.await(t, "www.c.test", "")
 }
 
 // TestUnknownIsNoChange: an agent that has not heard from the API leaves what is there.
@@ -394,5 +409,41 @@ func TestTroublesAreNoRefusal(t *testing.T) {
 		if have, err := read(k.Dir); err != nil || len(have) != 1 || k.Err() != nil {
 			t.Errorf("%s: %d files are left, %v, and it says %v", name, len(have), err, k.Err())
 		}
+	}
+}
+
+// TestCircleOfAliases: the target of a wildcard is matched by it too. No trial shows that, and CoreDNS followed it without end.
+func TestCircleOfAliases(t *testing.T) {
+	k, _ := newKeeper(t)
+	alias := func(from, to string) string {
+		return fmt.Sprintf("template IN ANY %s {\n answer \"{{ .Name }} 60 IN CNAME %s.\"\n}\n", from, to)
+	}
+	err := k.change(t.Context(), map[string]string{
+		"a.server":   "a.test:" + port + " {\n" + alias("a.test", "www.a.test") + "}",
+		"b.override": alias("b.test", "www.b.test") + alias("c.test", "d.test") + alias("d.test", k.Service.Name),
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	dns := serve(t, filepath.Dir(k.Dir))
+	dns.await(t, "c.test", "10.96.0.1")
+	for _, name := range []string{"x.a.test.", "x.b.test."} {
+		_, err := dns.LookupNetIP(t.Context(), "ip4", name)
+		if failure, ok := errors.AsType[*net.DNSError](err); !ok || failure.IsTimeout {
+			t.Errorf("%s has no address, and the answer is: %v", name, err)
+		}
+	}
+}
+
+// TestRestartDuringTheTrial: see errNotReady.
+func TestRestartDuringTheTrial(t *testing.T) {
+	k, _ := newKeeper(t)
+	k.pause, k.Ready = time.Hour, func(context.Context) error {
+		k.Ready = func(context.Context) error { return errors.New("nobody listens") }
+		return nil
+	}
+	err := k.change(t.Context(), map[string]string{"a.server": zone("a.test", "192.0.2.1")})
+	if have, _ := read(k.Dir); !errors.Is(err, errNotReady) || len(have) > 0 {
+		t.Errorf("%v, and written is %v", err, have)
 	}
 }
