@@ -22,6 +22,7 @@ func TestHalfOpenConnections(t *testing.T) {
 	l := threeServers(t)
 	l.awaitReady(t)
 	holder := l.holder(t, "cp1", "cp2", "cp3")
+	defer l.sparesContainers(t)()
 	w, end := l.underWrites(t, "half-open")
 	var leave func()
 	stand := func() (all bool) {

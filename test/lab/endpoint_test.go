@@ -144,6 +144,7 @@ func TestVirtualIPNeedsNoQuorum(t *testing.T) {
 func TestBalancersRestartTogether(t *testing.T) {
 	l := threeServers(t)
 	l.awaitReady(t)
+	defer l.sparesContainers(t)()
 	before := map[string]map[string]int{}
 	for _, name := range others("") {
 		before[name] = l.pids(t, name)

@@ -202,11 +202,24 @@ func (l *lab) balancersFollow(t *testing.T) {
 	}
 	_, end := l.underWrites(t, "balancers")
 	watch := throughVIP(l, "cp1", "get", "configmaps", "--watch", "--output-watch-events")
-	if err := untilSaid(t, watch, "", "ADDED", func() { l.run(t, "lab", "add", "cp2") }); err != nil {
+	newest := func(name string) string { return l.on(t, name, "pgrep", "-nx", "haproxy") }
+	workers := map[string]string{"lb1": newest("lb1"), "lb2": newest("lb2")}
+	grow := func() {
+		l.run(t, "lab", "add", "cp2")
+		leads(2)
+		for _, name := range balancers() {
+			eventually(t, 15*time.Second, func() error { // a reload makes another worker
+				if newest(name) == workers[name] {
+					return fmt.Errorf("HAProxy of %s has not read its file", name)
+				}
+				return nil
+			})
+		}
+	}
+	if err := untilSaid(t, watch, "", "ADDED", grow); err != nil {
 		t.Error(err)
 	}
 	end()
-	leads(2)
 	if err := l.ask(t, "cp2"); err != nil {
 		t.Error(err)
 	}

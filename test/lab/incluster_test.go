@@ -3,6 +3,7 @@
 package lab_test
 
 import (
+	"bufio"
 	"bytes"
 	"context"
 	"errors"
@@ -163,6 +164,29 @@ func (n podNetwork) get(ctx context.Context, host, port string) error {
 		return err
 	}
 	return resp.Body.Close()
+}
+
+// keep has the pod connect to a server of HTTP. ask is answered on that very connection, or fails the test.
+func (n podNetwork) keep(t *testing.T, address string) (ask func(*testing.T)) {
+	t.Helper()
+	conn, err := n.dialWithin(t.Context(), 10*time.Second, "tcp", address)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = conn.Close() })
+	answers := bufio.NewReader(conn)
+	ask = func(t *testing.T) {
+		t.Helper()
+		_ = conn.SetDeadline(time.Now().Add(5 * time.Second)) // the read fails if these do
+		_, _ = conn.Write([]byte("GET / HTTP/1.1\r\nHost: hello\r\n\r\n"))
+		resp, err := http.ReadResponse(answers, nil)
+		if err != nil {
+			t.Fatalf("the connection with %s is harmed: %v", address, err)
+		}
+		_ = resp.Body.Close() // which reads it to its end
+	}
+	ask(t)
+	return ask
 }
 
 // clientIn is an administrator in a pod, with a connection of its own.

@@ -29,19 +29,21 @@ type parting struct {
 	cut func(leader, second, third string) []string
 	// minority is the side that must acknowledge nothing.
 	minority func(leader, second, third string) []string
+	// holders is how many may have the virtual IP for good: two where a server hears no other (ADR 0053).
+	holders int
 }
 
 func partings() []parting {
 	leaderAlone := func(leader, _, _ string) []string { return []string{leader} }
 	nobody := func(_, _, _ string) []string { return nil }
 	return []parting{
-		{"the leader alone", func(a, b, c string) []string { return []string{a + "|" + b + "," + c} }, leaderAlone},
-		{"a follower alone", func(a, b, c string) []string { return []string{a + "," + b + "|" + c} }, func(_, _, c string) []string { return []string{c} }},
-		{"what the leader says is lost", func(a, b, c string) []string { return []string{a + "|" + b + "," + c, "--one-way"} }, leaderAlone},
-		{"what the leader should hear is lost", func(a, b, c string) []string { return []string{b + "," + c + "|" + a, "--one-way"} }, leaderAlone},
-		{"the leader and one other, who both see the third", func(a, b, _ string) []string { return []string{a + "|" + b} }, nobody},
-		{"the port of the leader's etcd", func(a, b, c string) []string { return []string{a + "|" + b + "," + c, "--port", "2380"} }, leaderAlone},
-		{"the port of the leader's API server", func(a, b, c string) []string { return []string{a + "|" + b + "," + c, "--port", "6444"} }, nobody},
+		{"the leader alone", func(a, b, c string) []string { return []string{a + "|" + b + "," + c} }, leaderAlone, 2},
+		{"a follower alone", func(a, b, c string) []string { return []string{a + "," + b + "|" + c} }, func(_, _, c string) []string { return []string{c} }, 2},
+		{"what the leader says is lost", func(a, b, c string) []string { return []string{a + "|" + b + "," + c, "--one-way"} }, leaderAlone, 1},
+		{"what the leader should hear is lost", func(a, b, c string) []string { return []string{b + "," + c + "|" + a, "--one-way"} }, leaderAlone, 2},
+		{"the leader and one other, who both see the third", func(a, b, _ string) []string { return []string{a + "|" + b} }, nobody, 1},
+		{"the port of the leader's etcd", func(a, b, c string) []string { return []string{a + "|" + b + "," + c, "--port", "2380"} }, leaderAlone, 1},
+		{"the port of the leader's API server", func(a, b, c string) []string { return []string{a + "|" + b + "," + c, "--port", "6444"} }, nobody, 1},
 	}
 }
 
@@ -54,16 +56,25 @@ const storm = 6
 // with all that it has acknowledged. No container is touched.
 func TestPartings(t *testing.T) {
 	l := threeServers(t)
+	defer l.sparesContainers(t)()
+	for _, p := range partings() {
+		t.Run(strings.ReplaceAll(p.name, " ", "_"), func(t *testing.T) { l.part(t, p) })
+	}
+}
+
+// sparesContainers sees to it that each of three servers has some. When check is called they must be the same processes.
+func (l *lab) sparesContainers(t *testing.T) (check func()) {
+	t.Helper()
 	deployHello(t, l)
 	containers := func() []string {
 		return slices.Concat(l.containers(t, "cp1"), l.containers(t, "cp2"), l.containers(t, "cp3"))
 	}
 	before := containers()
-	for _, p := range partings() {
-		t.Run(strings.ReplaceAll(p.name, " ", "_"), func(t *testing.T) { l.part(t, p) })
-	}
-	if after := containers(); !slices.Equal(before, after) {
-		t.Errorf("containers were\n%s\nand are\n%s", before, after)
+	return func() {
+		t.Helper()
+		if after := containers(); !slices.Equal(before, after) {
+			t.Errorf("containers were\n%s\nand are\n%s", before, after)
+		}
 	}
 }
 
@@ -100,6 +111,12 @@ func (l *lab) part(t *testing.T, p parting) {
 			return nil
 		})
 	}
+	eventually(t, w.patience, func() error {
+		if has := l.holders(t, others("")...); len(has) == 0 || len(has) > p.holders {
+			return fmt.Errorf("the virtual IP is at %q", has)
+		}
+		return nil
+	})
 	if wrong := l.holders(t, minority...); len(wrong) > 0 && len(l.holders(t, majority...)) > 0 {
 		l.calledBack(t, wrong[0])
 	}
@@ -151,6 +168,7 @@ func TestFlappingLink(t *testing.T) {
 	l := threeServers(t)
 	l.awaitReady(t)
 	l.awaitEtcd(t, "healthy")
+	defer l.sparesContainers(t)()
 	const leader = "cp1"
 	for _, what := range []string{"etcd", "vip"} {
 		l.run(t, "leader", "move", what, leader)
@@ -197,11 +215,13 @@ func (l *lab) fourOfSeven(t *testing.T) {
 	}
 	l.run(t, "fault", "heal", "--all")
 	l.awaitReady(t)
+	l.holder(t, "cp1", "cp2")
 	end()
 }
 
 // threeOfSix: of six voters, neither half acknowledges anything.
 func (l *lab) threeOfSix(t *testing.T) {
+	l.kubectl(t, "create", "configmap", "before")
 	l.run(t, "fault", "cut", "cp1,e2,e3,e4|cp2,e5,e6,e7")
 	eventually(t, 20*time.Second, func() error { // what was under way may still come through
 		for _, server := range []string{"cp1", "cp2"} {
@@ -211,10 +231,12 @@ func (l *lab) threeOfSix(t *testing.T) {
 		}
 		return nil
 	})
-	s := l.status(t)
-	if s.Quorum.Voters != 6 || s.Quorum.Quorum != 4 {
-		t.Errorf("the status says %+v", s.Quorum)
-	}
+	patiently(t, 15*time.Second, func() error {
+		if s := l.status(t); s.State != "no quorum" || s.Quorum.Voters != 6 || s.Quorum.Quorum != 4 || s.Quorum.Healthy > 3 {
+			return fmt.Errorf("the status says %s, %+v", s.State, s.Quorum)
+		}
+		return nil
+	})
 	for _, server := range []string{"cp1", "cp2"} {
 		if l.writeAt(t, server, "even") {
 			t.Errorf("%s reaches three voters of six and acknowledges a write", server)
@@ -223,4 +245,6 @@ func (l *lab) threeOfSix(t *testing.T) {
 	l.run(t, "fault", "heal", "--all")
 	l.awaitReady(t)
 	l.kubectl(t, "create", "configmap", "whole")
+	l.kubectl(t, "get", "configmap", "before")
+	l.holder(t, "cp1", "cp2")
 }

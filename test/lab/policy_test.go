@@ -131,6 +131,9 @@ func TestNetworkPolicies(t *testing.T) {
 			if told := l.kubectl(t, "events", "--for=networkpolicy/odd"); !strings.Contains(told, "The kernel of "+node+" does not take this policy") {
 				return fmt.Errorf("nobody is told: %s", told)
 			}
+			if causes := l.status(t).causes(); !slices.Contains(causes, "policies-not-kept "+node) {
+				return fmt.Errorf("the status has %q", causes)
+			}
 			return nil
 		})
 		if reaches() {

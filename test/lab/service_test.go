@@ -219,7 +219,8 @@ func TestShutdownCostsServicesNothing(t *testing.T) {
 	})
 }
 
-// TestPodNetworkHeals: whatever somebody removes of a node's network for pods is back within seconds.
+// TestPodNetworkHeals: whatever somebody removes of a node's network for pods is back within seconds,
+// and a connection between pods of the other nodes goes on.
 func TestPodNetworkHeals(t *testing.T) {
 	l := threeServers(t)
 	deployHello(t, l)
@@ -232,6 +233,7 @@ func TestPodNetworkHeals(t *testing.T) {
 	const chains = "nft list chain ip kube-proxy services && nft list chain ip6 kube-proxy services && nft list chain ip flannel-ipv4 postrtg && " +
 		"nft list table ip kuorum-dns && nft list table ip kuorum-api && nft list table ip kuorum-loopback && nft list chain ip kuorum-connect postrouting"
 	rules := l.on(t, "cp2", "sh", "-c", chains)
+	unharmed := l.podNetwork(t, "cp3").keep(t, address+":8080")
 	for _, damage := range []string{
 		"ip link delete flannel.1",
 		"ip route flush dev flannel.1 proto boot",
@@ -247,6 +249,8 @@ func TestPodNetworkHeals(t *testing.T) {
 		t.Run(damage, func(t *testing.T) {
 			l.on(t, "cp2", strings.Fields(damage)...)
 			begun := time.Now()
+			unharmed(t)
+			defer unharmed(t)
 			eventually(t, 15*time.Second, func() error {
 				for from, url := range map[string]string{near: "http://" + address + ":8080", far: "http://hello"} {
 					if r := try(t, "-c", l.name, "kubectl", "exec", from, "--", "/hello", "get", url); r.code != 0 {

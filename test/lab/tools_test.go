@@ -73,6 +73,12 @@ func TestToolsThroughTheVirtualIP(t *testing.T) {
 	if r := finish(t, cmd); r.out != "LOUDER\n" {
 		t.Errorf("exec with input says %q: %s", r.out, r.talk)
 	}
+	cmd = tests.command(through("exec", "-it", "tools", "--", "busybox", "tty")...)
+	terminal := exec.CommandContext(t.Context(), "script", "-qec", strings.Join(cmd.Args, " "), "/dev/null") // which makes one
+	terminal.Env = cmd.Env
+	if r := finish(t, terminal); !strings.Contains(r.out, "/dev/pts/") {
+		t.Errorf("exec at a terminal says %q: %s", r.out, r.talk)
+	}
 	l.on(t, client, "sh", "-c", "head -c 3000000 /dev/urandom > /tmp/there")
 	if r := try(t, through("cp", "/tmp/there", "tools:/tmp/there")...); r.code != 0 {
 		t.Errorf("cp to the pod ends with %d: %s", r.code, r.talk)
@@ -158,10 +164,12 @@ func untilSaid(t *testing.T, args []string, input, word string, then ...func()) 
 		return err
 	}
 	var said bytes.Buffer
-	part := make([]byte, 4096)
+	part := make([]byte, 1<<20) // more than a pipe holds
 	for times := 1; strings.Count(said.String(), word) < times || len(then) > 0; {
 		if len(then) > 0 && strings.Contains(said.String(), word) {
 			then[0]()
+			n, _ := out.Read(part) // what it has said meanwhile proves nothing; an error comes again
+			said.Write(part[:n])
 			then, times = then[1:], strings.Count(said.String(), word)+30
 			continue
 		}
