@@ -155,6 +155,7 @@ func controllerManager(m Machine) Component {
 		Heap:        largeHeap(),
 		After:       []string{"kube-apiserver", "endpoint"},
 		Ready:       httpsReady("https://127.0.0.1:10257/healthz", pki("ca.crt")),
+		Liveness:    true,
 		StopTimeout: 10 * time.Second,
 		Hostname:    m.Node.Name,
 	}
@@ -178,6 +179,7 @@ func scheduler(m Machine) Component {
 		Heap:        largeHeap(),
 		After:       []string{"kube-apiserver", "endpoint"},
 		Ready:       httpsReady("https://127.0.0.1:10259/readyz", pki("ca.crt")),
+		Liveness:    true,
 		StopTimeout: 10 * time.Second,
 		Hostname:    m.Node.Name,
 	}

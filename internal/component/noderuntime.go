@@ -26,7 +26,8 @@ func containerd(m Machine) Component {
 		Files: append([]File{config("containerd.toml", containerdConfig(m))}, registries(m)...),
 		Dirs:  []string{"/var/lib/containerd", "/etc/cni/net.d"},
 		// Without the sandbox image the first pods would fail and back off.
-		Ready: both(socketReady(ContainerdSocket), fileReady(ImagesFile)),
+		Ready:    both(runtimeReady(ContainerdSocket), fileReady(ImagesFile)),
+		Liveness: true,
 		// Shims and pods outlive containerd; it has little to finish.
 		StopTimeout: 10 * time.Second,
 		ExactTimers: true,
@@ -164,6 +165,7 @@ func kubelet(m Machine) Component {
 		Files:       []File{config("kubelet.yaml", kubeletConfig(m))},
 		Dirs:        dirs,
 		Ready:       httpReady("http://127.0.0.1:10248/healthz"),
+		Liveness:    true,
 		StopTimeout: 10 * time.Second,
 	}
 }
@@ -278,6 +280,7 @@ nftables: {minSyncPeriod: 100ms, syncPeriod: 30s}
 		After:       []string{"endpoint", "kubelet"},
 		Files:       []File{config("kube-proxy.yaml", []byte(text))},
 		Ready:       httpReady("http://" + m.Node.Address + ":10256/livez"),
+		Liveness:    true,
 		StopTimeout: 5 * time.Second,
 	}
 }
@@ -318,9 +321,10 @@ key: %[7]s
 		// It reads its file again but for where it listens, and what the virtual
 		// IP is: then it must be another process. So must that of a kuorum whose
 		// balancer understands another file, or answers otherwise.
-		Env:   append([]string{balancerVersion, "KUORUM_LISTEN=" + m.Node.Address}, vipEnv(m)...),
-		Files: append(files, file),
-		Ready: APIReached(),
+		Env:      append([]string{balancerVersion, "KUORUM_LISTEN=" + m.Node.Address}, vipEnv(m)...),
+		Files:    append(files, file),
+		Ready:    APIReached(),
+		Liveness: true,
 		// After its clients: 0.3 s for their last packets, and two runs of nft.
 		StopTimeout: parting.Longest + 5*time.Second,
 	}

@@ -44,6 +44,7 @@ func flannel(m Machine) Component {
 		After:       []string{"endpoint"},
 		Files:       []File{config("flannel.json", data)},
 		Ready:       both(httpReady(flannelHealth()), fileReady(SubnetFile)),
+		Liveness:    true,
 		StopTimeout: 5 * time.Second,
 	}
 }

@@ -12,7 +12,9 @@ import (
 	"os"
 	"strconv"
 	"strings"
+	"time"
 
+	"kuorum/internal/cri"
 	"kuorum/internal/host"
 )
 
@@ -41,7 +43,12 @@ func httpsReady(url, ca string) func(context.Context) error {
 	}
 }
 
+// connectPatience is well below the time after which a program counts as silent. It is the kernel that takes
+// connections, so where none is made a firewall is to blame, and to end the program would mend nothing.
+const connectPatience = 3 * time.Second
+
 func httpProbe(url string, transport *http.Transport) func(context.Context) error {
+	transport.DialContext = (&net.Dialer{Timeout: connectPatience}).DialContext
 	client := &http.Client{Transport: transport}
 	return func(ctx context.Context) error {
 		req, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
@@ -75,14 +82,15 @@ func failing(body string) string {
 	return strings.Join(lines, ", ")
 }
 
-// socketReady probes that somebody accepts connections at the unix socket.
-func socketReady(path string) func(context.Context) error {
+// runtimeReady probes that a container runtime answers at the unix socket: the kernel takes connections for one that hangs, too.
+func runtimeReady(socket string) func(context.Context) error {
 	return func(ctx context.Context) error {
-		conn, err := (&net.Dialer{}).DialContext(ctx, "unix", path)
+		runtime, err := cri.New(socket)
 		if err != nil {
 			return err
 		}
-		return conn.Close()
+		defer runtime.Close()
+		return runtime.Ping(ctx)
 	}
 }
 

@@ -12,6 +12,9 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/health/grpc_health_v1"
+
 	authorities "kuorum/internal/pki"
 )
 
@@ -81,7 +84,7 @@ func TestHTTPSReady(t *testing.T) {
 	}
 }
 
-func TestSocketAndFileReady(t *testing.T) {
+func TestRuntimeAndFileReady(t *testing.T) {
 	dir, err := os.MkdirTemp("", "k") //nolint:usetesting // its paths may be too long for a socket
 	if err != nil {
 		t.Fatal(err)
@@ -92,7 +95,7 @@ func TestSocketAndFileReady(t *testing.T) {
 		}
 	})
 	path := filepath.Join(dir, "s")
-	socket, file := socketReady(path), fileReady(filepath.Join(dir, "done"))
+	socket, file := runtimeReady(path), fileReady(filepath.Join(dir, "done"))
 	if socket(t.Context()) == nil || file(t.Context()) == nil || both(socket, file)(t.Context()) == nil {
 		t.Error("ready before anything is there")
 	}
@@ -101,8 +104,18 @@ func TestSocketAndFileReady(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer ln.Close()
+	brief, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
+	defer cancel()
+	if socket(brief) == nil {
+		t.Error("one that hangs is ready")
+	}
+	runtime := grpc.NewServer(grpc.UnknownServiceHandler(func(_ any, call grpc.ServerStream) error {
+		return call.SendMsg(&grpc_health_v1.HealthCheckResponse{}) // any message will do
+	}))
+	defer runtime.Stop()
+	go func() { _ = runtime.Serve(ln) }()
 	if err := socket(t.Context()); err != nil {
-		t.Errorf("somebody listens: %v", err)
+		t.Errorf("somebody answers: %v", err)
 	}
 	if both(socket, file)(t.Context()) == nil || both(file, socket)(t.Context()) == nil {
 		t.Error("one of both is enough")

@@ -1,4 +1,4 @@
-// Package cri asks a machine's container runtime for what it takes to end kubelet's containers without kubelet (ADR 0064).
+// Package cri asks a machine's container runtime whether it answers, and for what it takes to end kubelet's containers without kubelet (ADR 0064).
 package cri
 
 import (
@@ -31,6 +31,11 @@ func New(socket string) (*Runtime, error) {
 
 // Close ends the connection, and all calls on it.
 func (r *Runtime) Close() { _ = r.conn.Close() } // it fails the second time only
+
+// Ping asks for its version, which takes neither disk nor containers.
+func (r *Runtime) Ping(ctx context.Context) error {
+	return r.call(ctx, "Version", &message{}, &message{})
+}
 
 // Running lists the containers that do, without those that hold the pods' namespaces.
 func (r *Runtime) Running(ctx context.Context) ([]*Container, error) {

@@ -32,6 +32,20 @@ func Stopped(pid int) bool {
 	return err != nil || s.state == 'T' || s.dead()
 }
 
+// Starved tells whether a process lacks something at this moment that another in its place would lack too: one of its
+// threads waits for a disk, or its clients have taken nearly all descriptors. It is false for one that has gone.
+func Starved(pid int) bool {
+	threads, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*", pid)) // the pattern is right
+	for _, thread := range threads {
+		if s, err := readStatIn(thread); err == nil && s.state == 'D' {
+			return true
+		}
+	}
+	var limit unix.Rlimit
+	open, err := os.ReadDir(fmt.Sprintf("/proc/%d/fd", pid))
+	return err == nil && unix.Prlimit(pid, unix.RLIMIT_NOFILE, nil, &limit) == nil && uint64(len(open)) >= limit.Cur-limit.Cur/10
+}
+
 // Held tells whether a process is kept from running at this moment, and not for want of a processor: none of its threads
 // runs or could, and one is stopped or waits for a disk. If so, used is its processor time so far. One that sleeps of its
 // own will is not held, nor is one that has gone.

@@ -5,6 +5,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"golang.org/x/sys/unix"
 )
 
 func TestHeld(t *testing.T) {
@@ -40,5 +42,20 @@ func TestHeld(t *testing.T) {
 		if _, held := Held(cmd.Process.Pid); held {
 			t.Errorf("%s: it has gone, and is held", script)
 		}
+	}
+}
+
+func TestStarvedOfDescriptors(t *testing.T) {
+	cmd := exec.CommandContext(t.Context(), "sh", "-c", "kill -STOP $$")
+	if err := cmd.Start(); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = cmd.Wait() })
+	pid := cmd.Process.Pid
+	if err := unix.Waitid(unix.P_PID, pid, new(unix.Siginfo), unix.WSTOPPED, nil); err != nil || Starved(pid) {
+		t.Errorf("one that stands still is starved, or: %v", err)
+	}
+	if err := unix.Prlimit(pid, unix.RLIMIT_NOFILE, &unix.Rlimit{Cur: 3, Max: 3}, nil); err != nil || !Starved(pid) {
+		t.Errorf("one that can open nothing more is not, or: %v", err)
 	}
 }

@@ -22,6 +22,7 @@ type fakeSystem struct {
 	missing  error           // what start fails with
 	life     time.Duration   // how long a process runs; 0 means until it is signalled
 	stubborn bool            // processes ignore SIGTERM
+	starving bool            // processes wait for a disk
 	starts   []time.Duration // since began
 	names    []string        // base names of the started programs
 	signals  []syscall.Signal
@@ -53,6 +54,7 @@ func (f *fakeSystem) start(c host.Command) (*child, error) {
 
 func (f *fakeSystem) adopt(int, uint64) (*child, error) { return nil, host.ErrGone }
 func (f *fakeSystem) find(string) (int, uint64, error)  { return 0, 0, host.ErrGone }
+func (f *fakeSystem) starved(int) bool                  { return f.starving }
 func (p *fakeProcess) Exited() <-chan struct{}          { return p.exited }
 func (p *fakeProcess) ExitText() string                 { return p.text }
 func (f *fakeSystem) set(change func())                 { f.mu.Lock(); defer f.mu.Unlock(); change() }

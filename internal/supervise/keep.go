@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 	"syscall"
 	"time"
 
@@ -280,22 +281,27 @@ func (s *Supervisor) launch(u *unit, r record) (*child, error) {
 }
 
 // attend waits for the end of a running child, and meanwhile for it to be
-// ready. It returns false when ctx is done first.
+// ready, or to hang. It returns false when ctx is done first.
 func (s *Supervisor) attend(ctx context.Context, u *unit, c *child) bool {
 	live, cancel := context.WithCancel(ctx)
 	defer cancel()
-	polled := make(chan struct{})
-	go func() {
-		defer close(polled)
-		s.pollReady(live, u)
-	}()
+	var probes sync.WaitGroup
+	adopted := s.allAdopted([]*unit{u})
+	probes.Go(func() {
+		if adopted { // it may hang already
+			probes.Go(func() { s.pollReady(live, u) })
+		} else { // it may listen long before it answers
+			s.pollReady(live, u)
+		}
+		s.watchLiveness(live, u, c)
+	})
 	select {
 	case <-c.Exited():
 	case <-ctx.Done():
 	}
 	at := time.Now()
 	cancel()
-	<-polled
+	probes.Wait()
 	if !c.ended() {
 		return false
 	}

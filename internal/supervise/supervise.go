@@ -69,6 +69,9 @@ type Process struct {
 	// why not. It must return soon after its context is done; it gets 2 s and
 	// may run several times at once. A nil Ready means: ready while it runs.
 	Ready func(context.Context) error
+	// Liveness has Ready, which must not be nil, asked every 10 s once the process was ready or is adopted. It is killed
+	// when three probes in a row last until their context ends, after 8 s, unless it is host.Starved. Any earlier error is a sign of life.
+	Liveness bool
 	// Ending is called before a process of the unit is asked to end, be it stopped, replaced or restarted, and
 	// gets 3 s for what that should do first. It must return soon after its context is done. May be nil.
 	Ending func(context.Context)

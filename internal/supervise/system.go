@@ -31,6 +31,8 @@ type system interface {
 	// find returns PID and start time of the process that was started with
 	// variable in its environment, or host.ErrGone.
 	find(variable string) (pid int, startTime uint64, err error)
+	// starved is host.Starved.
+	starved(pid int) bool
 }
 
 // linux is the real system.
@@ -53,6 +55,8 @@ func (linux) adopt(pid int, startTime uint64) (*child, error) {
 }
 
 func (linux) find(variable string) (int, uint64, error) { return host.FindLeader(variable) }
+
+func (linux) starved(pid int) bool { return host.Starved(pid) }
 
 // ended tells whether the process is over, without waiting.
 func (c *child) ended() bool {

@@ -1,0 +1,61 @@
+package supervise
+
+import (
+	"context"
+	"errors"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/google/go-cmp/cmp"
+)
+
+// scripted answers a letter a probe, and the last one for ever: yes, no, silence, or one that we notice late.
+func scripted(script string) func(context.Context) error {
+	var asked atomic.Int64
+	return func(ctx context.Context) error {
+		switch script[min(int(asked.Add(1)), len(script))-1] {
+		case 'y':
+			return nil
+		case 's':
+			<-ctx.Done()
+		case 'l':
+			<-ctx.Done()
+			<-time.After(2 * time.Second)
+		}
+		return errors.New("no")
+	}
+}
+
+func TestWhatHangsIsStartedAnew(t *testing.T) {
+	f := &fakeSystem{}
+	inBubble(t, f, []Process{{Name: "a", Ready: scripted("ysssy"), Liveness: true}}, func(t *testing.T, s *Supervisor) {
+		pass(10 * time.Minute)
+		if st := s.States()[0]; st.Phase != PhaseReady || st.Restarts != 1 {
+			t.Errorf("state is %+v", st)
+		}
+	})
+	if diff := cmp.Diff([]time.Duration{0, 35 * time.Second}, f.starts) + cmp.Diff([]syscall.Signal{syscall.SIGABRT, syscall.SIGKILL}, f.signals); diff != "" {
+		t.Error(diff)
+	}
+}
+
+func TestWhatIsNoHang(t *testing.T) {
+	const starving = "it waits for a disk"
+	for name, p := range map[string]Process{
+		starving:                       {Ready: scripted("ys"), Liveness: true},
+		"it is not ready, and says so": {Ready: scripted("yn"), Liveness: true},
+		"it answers now and then":      {Ready: scripted("yssnssyssy"), Liveness: true},
+		"it is slow to start":          {Ready: scripted("ns"), Liveness: true},
+		"we are late ourselves":        {Ready: scripted("yl"), Liveness: true},
+		"its probe waits for others":   {Ready: scripted("ys")},
+	} {
+		f := &fakeSystem{starving: name == starving}
+		p.Name = "a"
+		inBubble(t, f, []Process{p}, func(*testing.T, *Supervisor) { pass(10 * time.Minute) })
+		if len(f.signals) > 0 {
+			t.Errorf("%s: it gets %v", name, f.signals)
+		}
+	}
+}
