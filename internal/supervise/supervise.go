@@ -66,7 +66,7 @@ type Process struct {
 	// next: when that process has ended or could not start, or when Run returns. May be nil.
 	Starting func(context.Context) (over func())
 	// Ready is a live probe: nil when the process does its work now, else
-	// why not. It must return soon after its context is done; it gets 2 s and
+	// why not. It must return soon after its context is done; it gets 2 s (but see Liveness) and
 	// may run several times at once. A nil Ready means: ready while it runs.
 	Ready func(context.Context) error
 	// Liveness has Ready, which must not be nil, asked every 10 s once the process was ready or is adopted. It is killed
