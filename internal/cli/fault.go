@@ -39,57 +39,54 @@ containerd, agent, ...`,
 	return cmd
 }
 
+// victimCommand completes a command that does something to a machine or a component; lasts is the help of --for.
+func (a *app) victimCommand(kind fault.Kind, lasts string, cmd *cobra.Command) *cobra.Command {
+	o := fault.Order{Kind: kind}
+	cmd.Use, cmd.Args, cmd.ValidArgsFunction = string(kind)+" NODE[/COMPONENT]", cobra.ExactArgs(1), a.completeVictims
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		o.Target = args[0]
+		return a.makeFault(cmd.Context(), o)
+	}
+	cmd.Flags().DurationVar((*time.Duration)(&o.For), "for", 0, lasts)
+	return cmd
+}
+
+const (
+	offFor    = "start the machine again after this long (default: it stays off)"
+	brokenFor = "heal it after this long (default: when it is healed by hand)"
+)
+
 func (a *app) faultKill() *cobra.Command {
-	return &cobra.Command{
-		Use:   "kill NODE[/COMPONENT]",
+	return a.victimCommand(fault.Kill, offFor, &cobra.Command{
 		Short: "End a machine or a component at once, without a warning",
 		Long: `Cuts the power of a machine, which is off afterwards, or sends SIGKILL to one of its components, which its
 agent starts again.`,
 		Example: `  kuorum fault kill cp1
   kuorum fault kill leader/etcd
-  kuorum fault kill vip`,
-		Args:              cobra.ExactArgs(1),
-		ValidArgsFunction: a.completeVictims,
-		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.makeFault(cmd.Context(), fault.Order{Kind: fault.Kill, Target: args[0]})
-		},
-	}
+  kuorum fault kill vip --for 30s`,
+	})
 }
 
 func (a *app) faultStop() *cobra.Command {
-	return &cobra.Command{
-		Use:   "stop NODE/COMPONENT",
-		Short: "Let a component end in peace (SIGTERM); its agent starts it again",
-		Long: `Sends SIGTERM to a component. It ends as it does for a restart, and its agent starts it again; the agent itself
+	return a.victimCommand(fault.Stop, offFor, &cobra.Command{
+		Short: "Let a machine or a component end in peace",
+		Long: `Has a machine shut down, as kuorum lab stop does, but neither guards the quorum nor waits until it is off. Or
+sends SIGTERM to a component. That ends as it does for a restart, and its agent starts it again; the agent itself
 first stops all components of its node, and is started again with them.`,
-		Example:           `  kuorum fault stop cp2/kube-apiserver`,
-		Args:              cobra.ExactArgs(1),
-		ValidArgsFunction: a.completeVictims,
-		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.makeFault(cmd.Context(), fault.Order{Kind: fault.Stop, Target: args[0]})
-		},
-	}
+		Example: `  kuorum fault stop cp2/kube-apiserver
+  kuorum fault stop leader --for 1m`,
+	})
 }
 
 func (a *app) faultPause() *cobra.Command {
-	o := fault.Order{Kind: fault.Pause}
-	cmd := &cobra.Command{
-		Use:   "pause NODE[/COMPONENT]",
+	return a.victimCommand(fault.Pause, brokenFor, &cobra.Command{
 		Short: "Freeze a machine or a component: it is there, and does nothing",
 		Long: `Holds all processes of a machine where they are, pods too, or sends SIGSTOP to one component. Connections stay
 open and are not answered. A machine that goes off is not paused any more when it is on again. An agent
 starts a component anew that has stood still for half a minute, but for etcd, kube-apiserver, HAProxy and keepalived.`,
 		Example: `  kuorum fault pause cp1 --for 30s
   kuorum fault pause leader/etcd`,
-		Args:              cobra.ExactArgs(1),
-		ValidArgsFunction: a.completeVictims,
-		RunE: func(cmd *cobra.Command, args []string) error {
-			o.Target = args[0]
-			return a.makeFault(cmd.Context(), o)
-		},
-	}
-	faultDuration(cmd, &o)
-	return cmd
+	})
 }
 
 func (a *app) faultCut() *cobra.Command {
@@ -114,12 +111,8 @@ while they are off and when they are on again. The bar is the shell's own sign: 
 	}
 	cmd.Flags().BoolVar(&o.OneWay, "one-way", false, "only what goes from the left to the right, or from the machine; ARP passes")
 	cmd.Flags().IntSliceVar(&o.Ports, "port", nil, "only TCP connections to these ports, whoever opens them")
-	faultDuration(cmd, &o)
+	cmd.Flags().DurationVar((*time.Duration)(&o.For), "for", 0, brokenFor)
 	return cmd
-}
-
-func faultDuration(cmd *cobra.Command, o *fault.Order) {
-	cmd.Flags().DurationVar((*time.Duration)(&o.For), "for", 0, "heal it after this long (default: when it is healed by hand)")
 }
 
 // labOnly opens the lab: nothing else can be broken, or mended, from here.
@@ -170,12 +163,19 @@ func machineNames(l *lab.Lab) []string {
 func faultText(f fault.Fault) string {
 	machine, component := f.Resolved.Left[0], f.Resolved.Component
 	again := "its agent starts it again"
-	if component == "agent" {
+	switch {
+	case component == fault.Agent:
 		again = "it is started again"
+	case component == "" && f.For > 0:
+		again = fmt.Sprintf("it is started again in %v", time.Duration(f.For))
+	case component == "":
+		again = "to switch it on: kuorum lab start " + machine
 	}
 	switch {
 	case f.Kind == fault.Kill && component == "":
-		return fmt.Sprintf("%s has lost its power; to switch it on: kuorum lab start %s", machine, machine)
+		return fmt.Sprintf("%s has lost its power; %s", machine, again)
+	case f.Kind == fault.Stop && component == "":
+		return fmt.Sprintf("%s shuts down; %s", machine, again)
 	case f.Kind == fault.Kill:
 		return fmt.Sprintf("%s was killed; %s", f.Text(), again)
 	case f.Kind == fault.Stop:
@@ -197,8 +197,8 @@ func (a *app) faultHeal() *cobra.Command {
 		Use:   "heal [ID|NODE[/COMPONENT]...]",
 		Short: "Mend what is broken: some of it, or all",
 		Long: `Heals the faults of these IDs, machines or components, or all that are active. A cut is healed whole, for all
-of its machines; leader and vip mean the faults that were ordered with that word. Machines without power are not
-among them: kuorum lab start switches them on.`,
+of its machines; leader and vip mean the faults that were ordered with that word. A machine that is off is among
+them if that was ordered --for a time; kuorum lab start switches any on.`,
 		Example: `  kuorum fault heal f3
   kuorum fault heal cp1
   kuorum fault heal --all`,
@@ -313,7 +313,7 @@ func faultEnd(f fault.Fault, now time.Time) string {
 
 // completeVictims offers machines and fault.Words, and behind a slash the
 // components that have a log there.
-func (a *app) completeVictims(cmd *cobra.Command, args []string, word string) ([]string, cobra.ShellCompDirective) {
+func (a *app) completeVictims(_ *cobra.Command, args []string, word string) ([]string, cobra.ShellCompDirective) {
 	node, _, named := strings.Cut(word, "/")
 	if len(args) > 0 {
 		return nil, cobra.ShellCompDirectiveNoFileComp
@@ -324,10 +324,7 @@ func (a *app) completeVictims(cmd *cobra.Command, args []string, word string) ([
 	}
 	names := append(machineNames(l), fault.Words()...)
 	if !named {
-		if cmd.Name() == string(fault.Stop) {
-			return slashed(names), cobra.ShellCompDirectiveNoFileComp | cobra.ShellCompDirectiveNoSpace
-		}
-		return append(names, slashed(names)...), cobra.ShellCompDirectiveNoFileComp | cobra.ShellCompDirectiveNoSpace
+		return append(names, suffixed(names, "/")...), cobra.ShellCompDirectiveNoFileComp | cobra.ShellCompDirectiveNoSpace
 	}
 	files := map[string]bool{}
 	for _, name := range machineNames(l) {
@@ -344,10 +341,10 @@ func (a *app) completeVictims(cmd *cobra.Command, args []string, word string) ([
 	return sortedKeys(files), cobra.ShellCompDirectiveNoFileComp
 }
 
-func slashed(names []string) []string {
+func suffixed(names []string, suffix string) []string {
 	var list []string
 	for _, name := range names {
-		list = append(list, name+"/")
+		list = append(list, name+suffix)
 	}
 	return list
 }

@@ -16,13 +16,16 @@ import (
 // Kind is what a fault does.
 type Kind string
 
-// The kinds. Kill and stop are over as soon as they are done; the others last.
+// The kinds. Kill and stop are over as soon as they are done, unless a machine is to be off for a time; the others last.
 const (
 	Kill  Kind = "kill"  // SIGKILL of a component, or a machine without power
-	Stop  Kind = "stop"  // SIGTERM of a component
+	Stop  Kind = "stop"  // SIGTERM of a component, or a machine that shuts down
 	Pause Kind = "pause" // a component, or a whole machine, stands still
 	Cut   Kind = "cut"   // packets between machines are lost
 )
+
+// Ends tells whether its victim ends by it.
+func (k Kind) Ends() bool { return k == Kill || k == Stop }
 
 // Why a fault is over.
 const (
@@ -30,6 +33,7 @@ const (
 	EndTimer   = "timer"           // its time was over
 	EndHeal    = "heal"            // somebody healed it
 	EndMachine = "machine off"     // the machine lost its power, was shut down or restarted
+	EndOn      = "machine on"      // somebody has started the machine that was to be off
 	EndKill    = "killed"          // the component that stood still was killed, or told to end
 	EndGone    = "machine removed" // it is not in the lab any more
 	EndLab     = "lab stopped"
@@ -43,21 +47,21 @@ type Order struct {
 	OneWay bool `json:"oneWay,omitempty"`
 	// Ports limits a cut to TCP connections to these; none: all packets, ARP too.
 	Ports []int `json:"ports,omitempty"`
-	// For is how long it lasts; 0: until somebody heals it.
+	// For is how long it lasts; 0: until somebody heals it, or for a kill or stop not at all.
 	For cluster.Duration `json:"for,omitempty"`
 }
 
 // Check says what is wrong with an order, before anything is done.
 func (o Order) Check() error {
-	if _, err := Parse(o.Kind, o.Target); err != nil {
+	target, err := Parse(o.Kind, o.Target)
+	if err != nil {
 		return err
 	}
-	once := o.Kind == Kill || o.Kind == Stop
 	switch {
 	case o.Kind != Cut && (o.OneWay || len(o.Ports) > 0):
 		return misuse("only a cut has a direction and ports")
-	case once && o.For != 0:
-		return misuse("a %s is over at once: it has no duration", o.Kind)
+	case o.Kind.Ends() && target.Component != "" && o.For != 0:
+		return misuse("a %s of a component has no duration, since it is started again at once: pause it, or name its machine", o.Kind)
 	case o.For < 0:
 		return misuse("a fault cannot last for %v", o.For)
 	}

@@ -34,7 +34,7 @@ func TestParse(t *testing.T) {
 		{Kill, "cp1/etcd", Target{Left: []string{"cp1"}, Component: "etcd"}, ""},
 		{Pause, "leader/kube-apiserver", Target{Left: []string{"leader"}, Component: "kube-apiserver"}, ""},
 		{Stop, "w1/kubelet", Target{Left: []string{"w1"}, Component: "kubelet"}, ""},
-		{Stop, "w1", Target{}, "names no component"},
+		{Stop, "w1", Target{Left: []string{"w1"}}, ""},
 		{Stop, "w1/", Target{}, `cannot read "w1/"`},
 		{Kill, "", Target{}, "NODE/COMPONENT"},
 		{Kill, "/etcd", Target{}, "NODE/COMPONENT"},
@@ -99,8 +99,8 @@ func TestOrderCheck(t *testing.T) {
 		{Order{Kind: Pause, Target: "cp1", For: second}, ""},
 		{Order{Kind: Cut, Target: "cp1|cp2", OneWay: true, Ports: []int{1, 65535}, For: second}, ""},
 		{Order{Kind: Kill, Target: "cp1"}, ""},
-		{Order{Kind: Kill, Target: "cp1", For: second}, "over at once"},
-		{Order{Kind: Stop, Target: "cp1/etcd", For: second}, "over at once"},
+		{Order{Kind: Kill, Target: "cp1", For: second}, ""},
+		{Order{Kind: Stop, Target: "cp1/etcd", For: second}, "has no duration"},
 		{Order{Kind: Pause, Target: "cp1", For: -second}, "cannot last"},
 		{Order{Kind: Pause, Target: "cp1", OneWay: true}, "only a cut"},
 		{Order{Kind: Pause, Target: "cp1", Ports: []int{1}}, "only a cut"},
@@ -263,5 +263,33 @@ func TestSelect(t *testing.T) {
 	for _, name := range []string{"f9", "cp9/etcd", "f1/etcd", ""} {
 		_, err := Select(k.List(), machines, []string{"f1", name})
 		says(t, err, "there is no fault or machine")
+	}
+}
+
+func TestLeaderOf(t *testing.T) {
+	member := func(name, id, leader string, term uint64) cluster.NodeReport {
+		return cluster.NodeReport{Name: name, Status: &cluster.NodeStatus{Etcd: &cluster.EtcdStatus{ID: id, Leader: leader, Term: term}}}
+	}
+	silent := cluster.NodeReport{Name: "cp9", Error: "no answer"}
+	worker := cluster.NodeReport{Name: "w1", Status: &cluster.NodeStatus{}}
+	down := member("cp8", "", "", 0)
+	follower := member("cp1", "a", "z", 2)
+	follower.Status.Etcd.Members = []cluster.EtcdMember{{ID: "a", Name: "cp1"}, {ID: "z", Name: "cp9"}}
+	for _, test := range []struct {
+		name    string
+		reports []cluster.NodeReport
+		want    string
+	}{
+		{"nobody", nil, ""},
+		{"nobody that leads", []cluster.NodeReport{silent, worker, down, member("cp1", "a", "b", 2), member("cp2", "c", "", 3)}, ""},
+		{"one", []cluster.NodeReport{silent, member("cp1", "a", "b", 2), member("cp2", "b", "b", 2), worker, down}, "cp2"},
+		{"one that is cut off", []cluster.NodeReport{member("cp1", "a", "a", 2), member("cp2", "b", "b", 3), member("cp3", "c", "b", 3)}, "cp2"},
+		{"the same, seen first", []cluster.NodeReport{member("cp1", "b", "b", 3), member("cp2", "a", "a", 2)}, "cp1"},
+		{"its agent is silent", []cluster.NodeReport{follower, silent}, "cp9"},
+		{"it was, and is gone", []cluster.NodeReport{follower, silent, member("cp2", "b", "b", 3)}, "cp2"},
+	} {
+		if got := LeaderOf(test.reports); got != test.want {
+			t.Errorf("%s: got %q, want %q", test.name, got, test.want)
+		}
 	}
 }

@@ -18,7 +18,7 @@ import (
 const (
 	// healAgain is how long a fault waits that could not be healed in time.
 	healAgain = time.Second
-	// lookEvery is how often it is asked whether a component that stands still has been replaced.
+	// lookEvery is how often it is asked whether a component that stands still has been replaced, or a machine started.
 	lookEvery = time.Second
 	// patience bounds one act on a machine or the switch.
 	patience = 20 * time.Second
@@ -27,17 +27,26 @@ const (
 // Machines are the machines of a lab, as far as they can be broken.
 type Machines interface {
 	Components
+	Power
 	// Resolve names the machine that name stands for: one of Words, or itself.
 	// An error of usage says that there is none.
 	Resolve(ctx context.Context, name string) (string, error)
 	// Ports are the cables' ends at the switch by machine; all machines have one.
 	Ports() map[string]string
-	// PowerOff cuts a machine's power.
-	PowerOff(ctx context.Context, machine string) error
 	// Freeze holds all of a machine still, which must be on.
 	Freeze(ctx context.Context, machine string) error
 	// Thaw lets it go on. One that is off, or not frozen, stays as it is.
 	Thaw(machine string) error
+}
+
+// Power switches the machines of a lab.
+type Power interface {
+	// PowerOff cuts a machine's power.
+	PowerOff(ctx context.Context, machine string) error
+	// ShutDown has it begin to shut down in order, and does not wait for the end.
+	ShutDown(ctx context.Context, machine string) error
+	// PowerOn starts it. It fails while that is not possible yet; one that is on stays as it is.
+	PowerOn(ctx context.Context, machine string) error
 }
 
 // Components are the processes on the machines of a lab.
@@ -46,7 +55,8 @@ type Components interface {
 	// still. The error is host.ErrGone when the machine is off, or the component
 	// does not run.
 	Signal(machine, component string, sig syscall.Signal) error
-	// Process is the number of a component's process; 0: it does not run.
+	// Process is the number of a component's process; 0: it does not run. Without a component it is
+	// how often the machine was started.
 	Process(machine, component string) int
 }
 
@@ -62,9 +72,9 @@ type Keeper struct {
 	log      *slog.Logger
 	changed  chan struct{}
 
-	mu     sync.Mutex
-	ledger *Ledger
-	paused map[string]int // the processes that active pauses of components hold, by the fault's ID
+	mu      sync.Mutex
+	ledger  *Ledger
+	victims map[string]int // the Process of components that are paused, and of machines that are off for a time, by the fault's ID
 }
 
 // Open prepares a keeper whose account is in file, one line a change. What an
@@ -75,7 +85,7 @@ func Open(file string, machines Machines, cut Switch, log *slog.Logger) (*Keeper
 	if err != nil {
 		return nil, fmt.Errorf("cannot read the account of faults: %w", err)
 	}
-	k := &Keeper{machines: machines, cut: cut, file: account, log: log, changed: make(chan struct{}, 1), ledger: NewLedger(lines), paused: map[string]int{}}
+	k := &Keeper{machines: machines, cut: cut, file: account, log: log, changed: make(chan struct{}, 1), ledger: NewLedger(lines), victims: map[string]int{}}
 	for _, f := range k.ledger.Active() {
 		k.end(f, EndLab)
 	}
@@ -116,21 +126,26 @@ func (k *Keeper) healDue(ctx context.Context) (time.Duration, bool) {
 	if failed {
 		return healAgain, true
 	}
-	if len(k.paused) > 0 && (!ok || time.Until(next) > lookEvery) {
+	if len(k.victims) > 0 && (!ok || time.Until(next) > lookEvery) {
 		return lookEvery, true
 	}
 	return time.Until(next), ok
 }
 
 // endOutlived closes the pauses of components that their agents have killed and started anew: these would
-// keep a later pause from ending. The caller holds mu.
+// keep a later pause from ending. Nor must a timer be left for a machine that somebody has started. The caller holds mu.
 func (k *Keeper) endOutlived() {
 	for _, f := range k.ledger.Active() {
-		then, holds := k.paused[f.ID]
+		then, holds := k.victims[f.ID]
 		if !holds {
 			continue
 		}
-		if now := k.machines.Process(f.Resolved.Left[0], f.Resolved.Component); now != 0 && now != then {
+		if now := k.machines.Process(f.Resolved.Left[0], f.Resolved.Component); now == 0 || now == then {
+			continue
+		}
+		if f.Kind.Ends() {
+			k.end(f, EndOn)
+		} else {
 			k.end(f, EndKill)
 		}
 	}
@@ -170,23 +185,43 @@ func (k *Keeper) act(ctx context.Context, f Fault) error {
 	switch {
 	case f.Kind == Cut:
 		return k.cut(ctx, append(k.ledger.Active(), f))
+	case f.Kind.Ends() && component == "":
+		return k.switchOff(ctx, f)
 	case f.Kind == Stop:
 		return k.endComponent(ctx, machine, component, syscall.SIGTERM)
 	case f.Kind == Pause && component == "":
 		return k.machines.Freeze(ctx, machine)
 	case f.Kind == Pause:
 		return k.pause(f.ID, machine, component)
-	case component == "":
-		return k.machines.PowerOff(ctx, machine)
 	}
 	return k.endComponent(ctx, machine, component, syscall.SIGKILL)
+}
+
+func (k *Keeper) switchOff(ctx context.Context, f Fault) error {
+	machine, off := f.Resolved.Left[0], k.machines.PowerOff
+	if f.Kind == Stop {
+		off = k.machines.ShutDown
+	}
+	starts := k.machines.Process(machine, "")
+	if err := off(ctx, machine); err != nil {
+		return err
+	}
+	for _, earlier := range k.ledger.Active() { // the last order says when it starts again, if at all
+		if earlier.Kind.Ends() && earlier.Resolved.Left[0] == machine {
+			k.end(earlier, EndMachine)
+		}
+	}
+	if f.Active() {
+		k.victims[f.ID] = starts
+	}
+	return nil
 }
 
 func (k *Keeper) pause(id, machine, component string) error {
 	if err := k.machines.Signal(machine, component, syscall.SIGSTOP); err != nil {
 		return err
 	}
-	k.paused[id] = k.machines.Process(machine, component)
+	k.victims[id] = k.machines.Process(machine, component)
 	return nil
 }
 
@@ -261,6 +296,9 @@ func (k *Keeper) undo(ctx context.Context, f Fault, rest []Fault) error {
 		return nil
 	}
 	machine, component := f.Resolved.Left[0], f.Resolved.Component
+	if f.Kind.Ends() {
+		return k.machines.PowerOn(ctx, machine)
+	}
 	if component == "" {
 		return k.machines.Thaw(machine)
 	}
@@ -315,16 +353,21 @@ func (k *Keeper) Refresh(ctx context.Context) error {
 	return k.cut(limited, k.ledger.Active())
 }
 
-// Close heals everything because the lab ends.
+// Close heals everything because the lab ends. No machine is started for that.
 func (k *Keeper) Close(ctx context.Context) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
+	for _, f := range k.ledger.Active() {
+		if f.Kind.Ends() {
+			k.end(f, EndLab)
+		}
+	}
 	_, err := k.healAll(ctx, k.ledger.Active(), EndLab)
 	return err
 }
 
 func (k *Keeper) end(f Fault, why string) {
-	delete(k.paused, f.ID)
+	delete(k.victims, f.ID)
 	if ended, ok := k.ledger.End(f.ID, why, time.Now()); ok {
 		k.note(ended)
 	}

@@ -67,6 +67,8 @@ func (l *fakeLab) Resolve(_ context.Context, name string) (string, error) {
 }
 func (l *fakeLab) Ports() map[string]string                      { return l.ports }
 func (l *fakeLab) PowerOff(_ context.Context, name string) error { return l.note("off %s", name) }
+func (l *fakeLab) ShutDown(_ context.Context, name string) error { return l.note("down %s", name) }
+func (l *fakeLab) PowerOn(_ context.Context, name string) error  { return l.note("on %s", name) }
 func (l *fakeLab) Freeze(_ context.Context, name string) error   { return l.note("freeze %s", name) }
 func (l *fakeLab) Thaw(name string) error                        { return l.note("thaw %s", name) }
 func (l *fakeLab) Signal(name, component string, sig syscall.Signal) error {
@@ -130,6 +132,9 @@ func TestEachKindIsDoneAndHealed(t *testing.T) {
 		does, ends string // "": it is over at once
 	}{
 		{Order{Kind: Kill, Target: "cp1"}, "off cp1", ""},
+		{Order{Kind: Stop, Target: "cp1"}, "down cp1", ""},
+		{Order{Kind: Kill, Target: "cp1", For: cluster.Duration(time.Hour)}, "off cp1", "on cp1"},
+		{Order{Kind: Stop, Target: "leader", For: cluster.Duration(time.Hour)}, "down cp2", "on cp2"},
 		{Order{Kind: Kill, Target: "leader/etcd"}, "cp2/etcd 9", ""},
 		{Order{Kind: Stop, Target: "cp1/kubelet"}, "cp1/kubelet 15", ""},
 		{Order{Kind: Pause, Target: "leader"}, "freeze cp2", "thaw cp2"},

@@ -36,10 +36,10 @@ func NewLedger(lines []Fault) *Ledger {
 func (l *Ledger) Next(order Order, resolved Target, now time.Time) Fault {
 	f := Fault{ID: "f" + strconv.Itoa(l.last+1), Order: order, Resolved: resolved, Start: now.UTC()}
 	switch {
-	case order.Kind == Kill || order.Kind == Stop:
-		f.End, f.Why = f.Start, EndOnce
 	case order.For > 0:
 		f.Until = f.Start.Add(time.Duration(order.For))
+	case order.Kind.Ends():
+		f.End, f.Why = f.Start, EndOnce
 	}
 	return f
 }

@@ -11,6 +11,9 @@ import (
 // value "order", GET lists all, DELETE heals those of the values "id".
 const Path = "/v1/faults"
 
+// ClosePath answers POST by Keeper.Close.
+const ClosePath = Path + "/close"
+
 // Handle serves the keeper below mux. answer writes what a request has led to.
 func (k *Keeper) Handle(mux *http.ServeMux, answer func(w http.ResponseWriter, value any, err error)) {
 	mux.HandleFunc("POST "+Path, func(w http.ResponseWriter, r *http.Request) {
@@ -29,4 +32,5 @@ func (k *Keeper) Handle(mux *http.ServeMux, answer func(w http.ResponseWriter, v
 		healed, err := k.Heal(r.Context(), r.URL.Query()["id"]...)
 		answer(w, healed, err)
 	})
+	mux.HandleFunc("POST "+ClosePath, func(w http.ResponseWriter, r *http.Request) { answer(w, struct{}{}, k.Close(r.Context())) })
 }

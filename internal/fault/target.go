@@ -1,7 +1,6 @@
 package fault
 
 import (
-	"fmt"
 	"slices"
 	"strings"
 
@@ -45,11 +44,6 @@ func Parse(kind Kind, text string) (Target, error) {
 		return t, misuse("there is no fault %q", kind)
 	case !plain(node) || named && !plain(component):
 		return t, misuse("cannot read %q: it is NODE or NODE/COMPONENT", text)
-	case kind == Stop && !named:
-		return t, &cluster.Problem{
-			What: fmt.Sprintf("%q names no component", text), Why: "stop ends one component in peace; a machine is shut down by kuorum lab stop",
-			Do: "kuorum fault stop " + text + "/etcd", Exit: cluster.ExitUsage,
-		}
 	}
 	return t, nil
 }
@@ -146,4 +140,34 @@ func (t Target) only(exists func(string) bool) Target {
 	gone := func(name string) bool { return !exists(name) }
 	t.Left, t.Right = slices.DeleteFunc(slices.Clone(t.Left), gone), slices.DeleteFunc(slices.Clone(t.Right), gone)
 	return t
+}
+
+// LeaderOf is the node whose member of etcd leads, or nothing. One that is cut
+// off believes in itself until its election timeout is over: the later term
+// counts. Where the leader's agent is silent its followers name it.
+func LeaderOf(reports []cluster.NodeReport) string {
+	leader, term := "", uint64(0)
+	for _, r := range reports {
+		if r.Status == nil || r.Status.Etcd == nil {
+			continue
+		}
+		if name := followed(r, reports); name != "" && (leader == "" || r.Status.Etcd.Term > term) {
+			leader, term = name, r.Status.Etcd.Term
+		}
+	}
+	return leader
+}
+
+// followed is the node that leads by the word of r's member: r itself, or one that cannot speak for itself.
+func followed(r cluster.NodeReport, reports []cluster.NodeReport) string {
+	e := r.Status.Etcd
+	if e.ID != "" && e.ID == e.Leader {
+		return r.Name
+	}
+	for _, m := range e.Members {
+		if m.ID == e.Leader && slices.ContainsFunc(reports, func(r cluster.NodeReport) bool { return r.Name == m.Name && r.Status == nil }) {
+			return m.Name
+		}
+	}
+	return ""
 }

@@ -262,7 +262,7 @@ func (d *daemon) Resolve(ctx context.Context, name string) (string, error) {
 	if name != fault.Leader {
 		return "", fault.CheckName("machine", name, append(names, fault.Words()...))
 	}
-	if leader := leaderOf(running(d.status(ctx))); leader != "" {
+	if leader := fault.LeaderOf(running(d.status(ctx))); leader != "" {
 		return leader, nil
 	}
 	return "", &cluster.Problem{
@@ -274,36 +274,6 @@ func (d *daemon) Resolve(ctx context.Context, name string) (string, error) {
 func running(s Status) []cluster.NodeReport {
 	s.Machines = slices.DeleteFunc(slices.Clone(s.Machines), func(m MachineStatus) bool { return m.Power == PowerOff || m.Stopping })
 	return s.Reports()
-}
-
-// leaderOf is the node whose member of etcd leads, or nothing. One that is cut
-// off believes in itself until its election timeout is over: the later term
-// counts. Where the leader's agent is silent its followers name it.
-func leaderOf(reports []cluster.NodeReport) string {
-	leader, term := "", uint64(0)
-	for _, r := range reports {
-		if r.Status == nil || r.Status.Etcd == nil {
-			continue
-		}
-		if name := followed(r, reports); name != "" && (leader == "" || r.Status.Etcd.Term > term) {
-			leader, term = name, r.Status.Etcd.Term
-		}
-	}
-	return leader
-}
-
-// followed is the node that leads by the word of r's member: r itself, or one that cannot speak for itself.
-func followed(r cluster.NodeReport, reports []cluster.NodeReport) string {
-	e := r.Status.Etcd
-	if e.ID != "" && e.ID == e.Leader {
-		return r.Name
-	}
-	for _, m := range e.Members {
-		if m.ID == e.Leader && slices.ContainsFunc(reports, func(r cluster.NodeReport) bool { return r.Name == m.Name && r.Status == nil }) {
-			return m.Name
-		}
-	}
-	return ""
 }
 
 // Ports are the cables' ends at the switch, by machine.
@@ -324,6 +294,38 @@ func (d *daemon) PowerOff(ctx context.Context, name string) error {
 		return err
 	}
 	return m.PowerOff(ctx)
+}
+
+// ShutDown has a machine begin to shut down.
+func (d *daemon) ShutDown(ctx context.Context, name string) error {
+	m, err := d.machine(name)
+	if err != nil {
+		return err
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.init == nil {
+		return offProblem(name)
+	}
+	m.stopping = true
+	go func() { _ = m.Stop(context.WithoutCancel(ctx)) }() // what it leaves is removed at the next start
+	return nil
+}
+
+// PowerOn starts a machine. It waits for nobody: whoever adds or removes one may wait for the faults.
+func (d *daemon) PowerOn(ctx context.Context, name string) error {
+	if !d.changing.TryLock() {
+		return errors.New("machines are being added or removed: try again")
+	}
+	defer d.changing.Unlock()
+	m, err := d.machine(name)
+	if err != nil {
+		return err
+	}
+	if _, stopping := m.goesOff(); stopping {
+		return fmt.Errorf("%s is still shutting down: try again", name)
+	}
+	return m.Start(ctx)
 }
 
 // Freeze holds a machine still.
@@ -353,7 +355,7 @@ func (d *daemon) Signal(name, component string, sig syscall.Signal) error {
 	return m.signal(component, sig)
 }
 
-// Process is the number of a component's process on the host; 0: it does not run.
+// Process implements fault.Components, with the numbers that processes have on the host.
 func (d *daemon) Process(name, component string) int {
 	m, err := d.machine(name)
 	if err != nil {
@@ -361,6 +363,9 @@ func (d *daemon) Process(name, component string) int {
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
+	if component == "" {
+		return m.starts
+	}
 	pid, _, _ := m.find(component) // 0 with an error
 	return pid
 }

@@ -12,6 +12,7 @@ import (
 	"net/url"
 	"os"
 	"os/exec"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -95,9 +96,9 @@ func (s Status) Reports(faults ...fault.Fault) []cluster.NodeReport {
 		report := cluster.NodeReport{Name: m.Name, Role: m.Role, Address: m.Address, Error: m.Error, Expired: m.Expired, Status: m.Agent, ClockOffset: m.ClockOffset}
 		if m.Power == PowerOff {
 			report.Error = "the machine is off"
-		} else {
-			report.Faults = fault.On(faults, m.Name)
 		}
+		idle := func(f fault.Fault) bool { return f.Kind.Ends() != (m.Power == PowerOff) } // to heal it would not bring the machine back
+		report.Faults = fault.On(slices.DeleteFunc(slices.Clone(faults), idle), m.Name)
 		if m.Stopping {
 			report.Error, report.Status = "the machine shuts down", nil
 		}

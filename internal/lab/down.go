@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"net/http"
 	"os"
 	"path/filepath"
 	"slices"
@@ -15,6 +16,7 @@ import (
 	"time"
 
 	"kuorum/internal/cluster"
+	"kuorum/internal/fault"
 	"kuorum/internal/host"
 	"kuorum/internal/kubeconfig"
 	"kuorum/internal/shutdown"
@@ -73,7 +75,7 @@ func (d *Down) heal(ctx context.Context) error {
 	if err := d.take(); err != nil {
 		return err
 	}
-	_, _ = d.Store.lab(d.Name).HealFaults(ctx) // a lab that does not run has none; else stop tries again, and logs what fails
+	_ = d.Store.lab(d.Name).call(ctx, http.MethodPost, fault.ClosePath, nil) // a lab that does not run has none; else stop tries again, and logs what fails
 	return context.Cause(ctx)
 }
 

@@ -22,34 +22,10 @@ import (
 	"kuorum/internal/host"
 )
 
-func TestLeaderOf(t *testing.T) {
-	member := func(name, id, leader string, term uint64) cluster.NodeReport {
-		return cluster.NodeReport{Name: name, Status: &cluster.NodeStatus{Etcd: &cluster.EtcdStatus{ID: id, Leader: leader, Term: term}}}
-	}
-	silent := cluster.NodeReport{Name: "cp9", Error: "no answer"}
-	worker := cluster.NodeReport{Name: "w1", Status: &cluster.NodeStatus{}}
-	down := member("cp8", "", "", 0)
-	follower := member("cp1", "a", "z", 2)
-	follower.Status.Etcd.Members = []cluster.EtcdMember{{ID: "a", Name: "cp1"}, {ID: "z", Name: "cp9"}}
-	for _, test := range []struct {
-		name    string
-		reports []cluster.NodeReport
-		want    string
-	}{
-		{"nobody", nil, ""},
-		{"nobody that leads", []cluster.NodeReport{silent, worker, down, member("cp1", "a", "b", 2), member("cp2", "c", "", 3)}, ""},
-		{"one", []cluster.NodeReport{silent, member("cp1", "a", "b", 2), member("cp2", "b", "b", 2), worker, down}, "cp2"},
-		{"one that is cut off", []cluster.NodeReport{member("cp1", "a", "a", 2), member("cp2", "b", "b", 3), member("cp3", "c", "b", 3)}, "cp2"},
-		{"the same, seen first", []cluster.NodeReport{member("cp1", "b", "b", 3), member("cp2", "a", "a", 2)}, "cp1"},
-		{"its agent is silent", []cluster.NodeReport{follower, silent}, "cp9"},
-		{"it was, and is gone", []cluster.NodeReport{follower, silent, member("cp2", "b", "b", 3)}, "cp2"},
-	} {
-		if got := leaderOf(test.reports); got != test.want {
-			t.Errorf("%s: got %q, want %q", test.name, got, test.want)
-		}
-	}
-	lost := Status{Machines: []MachineStatus{{Name: "cp1", Node: true, Power: PowerOn, Agent: follower.Status}, {Name: "cp9", Node: true, Power: PowerOff}}}
-	if got := leaderOf(running(lost)); got != "" {
+func TestMachineThatIsOffDoesNotLead(t *testing.T) {
+	follower := &cluster.NodeStatus{Etcd: &cluster.EtcdStatus{ID: "a", Leader: "z", Members: []cluster.EtcdMember{{ID: "a", Name: "cp1"}, {ID: "z", Name: "cp9"}}}}
+	lost := Status{Machines: []MachineStatus{{Name: "cp1", Node: true, Power: PowerOn, Agent: follower}, {Name: "cp9", Node: true, Power: PowerOff}}}
+	if got := fault.LeaderOf(running(lost)); got != "" {
 		t.Errorf("%s leads, though it is off", got)
 	}
 }

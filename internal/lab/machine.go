@@ -58,11 +58,12 @@ type Machine struct {
 	// whenOff, if there is one, is told each time that the machine has gone off.
 	whenOff func(name string, at time.Time)
 
-	mu    sync.Mutex
-	init  *exec.Cmd // nil while it is off
-	wire  net.Conn  // to its init
-	off   chan struct{}
-	since time.Time
+	mu     sync.Mutex
+	init   *exec.Cmd // nil while it is off
+	wire   net.Conn  // to its init
+	off    chan struct{}
+	since  time.Time
+	starts int // so far
 	// stopping tells that it will be off soon, also if nobody waits for that any more.
 	stopping bool
 }
@@ -71,10 +72,7 @@ type Machine struct {
 // root in place; its components start after that. A machine that is on stays
 // as it is, and one that shuts down starts when it is off.
 func (m *Machine) Start(ctx context.Context) error {
-	m.mu.Lock()
-	off, stopping := m.off, m.init != nil && m.stopping
-	m.mu.Unlock()
-	if stopping {
+	if off, stopping := m.goesOff(); stopping {
 		select {
 		case <-off:
 		case <-ctx.Done():
@@ -114,8 +112,16 @@ func (m *Machine) Start(ctx context.Context) error {
 		return errors.Join(fmt.Errorf("cannot boot machine %s: %w", m.Node.Name, err), cmd.Process.Kill(), ignoreExit(cmd.Wait()), ours.Close())
 	}
 	m.init, m.wire, m.off, m.since, m.stopping = cmd, ours, make(chan struct{}), time.Now(), false
+	m.starts++
 	go m.wait(cmd, m.off)
 	return nil
+}
+
+// goesOff tells whether the machine is shutting down, and what is closed when that is over.
+func (m *Machine) goesOff() (off <-chan struct{}, stopping bool) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.off, m.init != nil && m.stopping
 }
 
 func (m *Machine) spawn(ctx context.Context, wire *os.File) (*exec.Cmd, error) {

@@ -169,11 +169,26 @@ func (l *lab) killFaults(t *testing.T) {
 		return nil
 	})
 
-	l.fault(t, "kill", "cp3")
+	ended := func(id, why string) {
+		t.Helper()
+		patiently(t, 2*time.Minute, func() error {
+			if out := l.run(t, "fault", "list", "--all", id); !strings.Contains(out, why+", after") {
+				return errors.New(out)
+			}
+			return nil
+		})
+	}
+	f = l.fault(t, "kill", "cp3", "--for", "1h")
 	if m := l.machine(t, "cp3"); m.Power != "off" {
 		t.Errorf("cp3 is %s", m.Power)
 	}
 	l.run(t, "lab", "start", "cp3")
+	ended(f.ID, "machine on")
+	m = l.answering(t, "cp3")
+	ended(l.fault(t, "stop", "cp3", "--for", "1ms").ID, "timer") // not before it is off
+	if now := l.machine(t, "cp3"); now.Power != "on" || now.PID == m.PID {
+		t.Errorf("cp3 is %s as %d, and was %d", now.Power, now.PID, m.PID)
+	}
 	l.awaitReady(t)
 }
 
