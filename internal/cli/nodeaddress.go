@@ -51,6 +51,10 @@ answer, and of the others enough for a quorum. What is interrupted goes on by it
 		Example: `  kuorum node address cp2=198.18.0.62
   kuorum node address cp1=198.18.0.61 cp2=198.18.0.62 cp3=198.18.0.63`,
 		Args: cobra.MinimumNArgs(1),
+		ValidArgsFunction: func(cmd *cobra.Command, _ []string, word string) ([]string, cobra.ShellCompDirective) {
+			names, how := a.completeNodes(cmd, nil, word)
+			return suffixed(names, "="), how | cobra.ShellCompDirectiveNoSpace
+		},
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
 			if m.addresses, err = parseMoves(args); err != nil {
 				return err

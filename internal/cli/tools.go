@@ -35,6 +35,7 @@ func (a *app) toolCommand(name string) *cobra.Command {
 		Use:                name + " ...",
 		Short:              about[name],
 		DisableFlagParsing: true,
+		ValidArgsFunction:  a.completeTool,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if onMachine() {
 				return a.toolOnMachine(name, args)
@@ -42,6 +43,18 @@ func (a *app) toolCommand(name string) *cobra.Command {
 			return a.tool(cmd, name, args)
 		},
 	}
+}
+
+// completeTool offers machines behind --node, and becomes kubectl for that one's words: it answers shells as we do.
+func (a *app) completeTool(cmd *cobra.Command, args []string, word string) ([]string, cobra.ShellCompDirective) {
+	switch {
+	case cmd.Name() == "kubectl":
+		_ = cmd.RunE(cmd, slices.Concat([]string{cobra.ShellCompRequestCmd}, args, []string{word})) // it returns only when it fails
+		return nil, cobra.ShellCompDirectiveError
+	case slices.Equal(args, []string{"--node"}):
+		return a.completeNodes(cmd, nil, word)
+	}
+	return nil, cobra.ShellCompDirectiveDefault
 }
 
 // onMachine tells whether this process runs on a node itself.

@@ -51,6 +51,13 @@ func throughVIP(l *lab, machine string, args ...string) []string {
 	return append([]string{"-c", l.name, "lab", "console", machine, "--", "kuorum", "kubectl", "--server", "https://" + virtualIP + ":6443"}, args...)
 }
 
+// TestShellsCompleteKubectl, with what the chosen cluster has.
+func TestShellsCompleteKubectl(t *testing.T) {
+	if r := try(t, "__complete", "-c", threeServers(t).name, "kubectl", "get", "node", "c"); !strings.HasPrefix(r.out, "cp1\ncp2\ncp3\n") {
+		t.Errorf("it offers %q: %s", r.out, r.talk)
+	}
+}
+
 // TestToolsThroughTheVirtualIP: all that kubectl does, and that is not one short
 // request, from another machine through the virtual IP and a balancer.
 func TestToolsThroughTheVirtualIP(t *testing.T) {
