@@ -13,6 +13,7 @@ import (
 
 	"kuorum/internal/cluster"
 	"kuorum/internal/design"
+	"kuorum/internal/doctor"
 	"kuorum/internal/lab"
 	"kuorum/internal/step"
 )
@@ -77,7 +78,7 @@ func (a *app) up(cmd *cobra.Command, o upOptions) error {
 		return err
 	}
 	a.cluster = spec.Metadata.Name // for advice
-	for _, warning := range spec.Warnings() {
+	for _, warning := range append(spec.Warnings(), doctor.CloudNotes(os.DirFS("/sys"), spec.Spec.Endpoint)...) {
 		a.talk("note: %s\n", warning)
 	}
 	spec, external, err := takeEtcdFiles(store, o.file, spec, time.Now())

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
@@ -96,6 +97,16 @@ func (f Facts) VirtualIP(e cluster.Endpoint) Check {
 			"make the cluster with the address of the cloud's load balancer for TCP: spec.endpoint {type: address, address: NAME}, or with {type: local}; see docs/endpoints.md")
 	}
 	return c
+}
+
+// CloudNotes is what somebody should know who tries that endpoint in a lab on the computer whose sysfs this is; mostly nothing.
+func CloudNotes(sys fs.FS, e cluster.Endpoint) []string {
+	c := Facts{Cloud: cloud(sys)}.VirtualIP(e)
+	if c.State != StateWarning {
+		return nil
+	}
+	return []string{"the virtual IP works in a lab, and would not between machines of " + c.Measured +
+		": these need the cloud's load balancer, spec.endpoint {type: address}; see docs/endpoints.md"}
 }
 
 func (f Facts) nft() Check {

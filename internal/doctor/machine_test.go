@@ -235,6 +235,10 @@ func TestVirtualIPInClouds(t *testing.T) {
 		}
 	}
 	vip, local := cluster.Endpoint{Type: cluster.EndpointVIP}, cluster.Endpoint{Type: cluster.EndpointLocal}
+	amazon := machine("sys_vendor", "Amazon EC2")
+	if notes := CloudNotes(amazon, vip); len(notes) != 1 || !strings.Contains(notes[0], "Amazon EC2") || CloudNotes(amazon, local) != nil || CloudNotes(hardware, vip) != nil {
+		t.Errorf("up notes %q in a cloud, or something where all is well", notes)
+	}
 	if c := (Facts{}).VirtualIP(vip); c.State != StateOK {
 		t.Errorf("%+v", c)
 	}
