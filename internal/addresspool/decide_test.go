@@ -91,6 +91,35 @@ func TestDecide(t *testing.T) {
 	}
 }
 
+// TestDecideOfTwoFamilies: a Service has an address of each family that both it and the pool have.
+func TestDecideOfTwoFamilies(t *testing.T) {
+	both := append(pool(2), parse("2001:db8::1"), parse("2001:db8::2"))
+	for name, tc := range map[string]struct {
+		pool      []netip.Addr
+		service   Service
+		want, why string
+	}{
+		"IPv4":                        {both, Service{}, "[192.0.2.1]", ""},
+		"IPv6":                        {both, Service{OnlyIPv6: true}, "[2001:db8::2]", ""},
+		"both":                        {both, Service{DualStack: true}, "[192.0.2.1 2001:db8::2]", ""},
+		"both, of a pool of IPv4":     {pool(2), Service{DualStack: true}, "[192.0.2.1]", ""},
+		"one family is used up":       {both[:3], Service{DualStack: true}, "[192.0.2.1]", "of the family of 2001:db8::1 are in use"},
+		"asks for one of IPv4":        {both, Service{DualStack: true, Asks: "192.0.2.2"}, "[192.0.2.2 2001:db8::2]", ""},
+		"asks in other letters":       {both, Service{DualStack: true, Asks: "2001:DB8:0::2"}, "[192.0.2.1 2001:db8::2]", ""},
+		"asks for another's":          {both, Service{DualStack: true, Asks: "2001:db8::1"}, "[192.0.2.1]", "is another Service's"},
+		"asks for one from elsewhere": {both, Service{DualStack: true, Asks: "2001:db8::9"}, "[]", "is none of"},
+		"asks for the other family":   {both, Service{Asks: "2001:db8::2"}, "[]", "none of this Service's ipFamilies"},
+		"has given a family up":       {both, Service{Has: []netip.Addr{both[1], both[3]}}, "[192.0.2.2]", ""},
+	} {
+		other := Service{Name: "other", OnlyIPv6: true}
+		ledger, refused := Decide(tc.pool, Ledger{both[2]: other.owner()}, []Service{tc.service, other})
+		got, why := fmt.Sprint(ledger.of(tc.service.owner())), refused[tc.service.owner()]
+		if got != tc.want || !strings.Contains(why, tc.why) || (why == "") != (tc.why == "") {
+			t.Errorf("%s: it has %s, and is told %q", name, got, why)
+		}
+	}
+}
+
 // TestDecideWhateverThereIs: whatever Services, ledger and pool there are, everybody who may have an address
 // has one as long as there are some, nobody's changes without need, and a second look changes nothing.
 func TestDecideWhateverThereIs(t *testing.T) {

@@ -76,9 +76,14 @@ type director struct {
 	last     map[kubeapi.Key][]netip.Addr // the nodes of each Service's route
 }
 
+// newDirector is for one of a Place's families.
 func newDirector(p Place, log *slog.Logger) *director {
+	family := nftable.IP
+	if p.Nodes.Addr().Is6() {
+		family = nftable.IP6
+	}
 	loaded := func() bool {
-		n, err := nftable.Table{Family: nftable.IP, Name: routesTable}.Rules(0, routesChain)
+		n, err := nftable.Table{Family: family, Name: routesTable}.Rules(0, routesChain)
 		return err == nil && n > 0
 	}
 	kept := &http.Transport{IdleConnTimeout: 5 * time.Minute} // for any number of targets: new connections would fill conntrack
@@ -191,23 +196,26 @@ func (d *director) recheck(ctx context.Context, group *sync.WaitGroup, t target)
 // loading is what the kernel was last asked for.
 type loading struct {
 	routes []route
+	own    netip.Addr
 	looked time.Time // when that was, or it was last found there
 }
 
-// align loads routes if they are news. Every guardEvery it does so too if that has failed, or somebody has removed them.
+// align loads routes if they are news. Every guardEvery it does so too if that has failed, this node has another address, or somebody has removed them.
 func (d *director) align(ctx context.Context, was *loading, routes []route) {
 	news := was.looked.IsZero() || !reflect.DeepEqual(was.routes, routes)
 	if !news && time.Since(was.looked) < guardEvery {
 		return
 	}
-	was.looked = time.Now()
+	own := d.place.ownNow()
+	news = news || own != was.own
+	was.looked, was.own = time.Now(), own
 	if !news && !d.refused.Load() && (len(routes) == 0 || d.loaded()) {
 		return
 	}
-	err := d.load(ctx, routeRules(d.place.Own, d.place.Pods, routes))
+	err := d.load(ctx, routeRules(own, d.place.Pods, routes))
 	if told := d.refused.Swap(err != nil); err != nil && !told && ctx.Err() == nil {
 		d.log.ErrorContext(ctx, "cannot send Services with externalTrafficPolicy Local to the nodes of their pods, will try again",
-			"error", err, "needs", "the kernel's modules nft_dup_ipv4 and nft_hash")
+			"error", err, "needs", "the kernel's modules nft_dup_ipv4 (nft_dup_ipv6) and nft_hash")
 	}
 	for _, r := range routes {
 		if !slices.ContainsFunc(was.routes, func(old route) bool { return reflect.DeepEqual(old, r) }) {
@@ -233,8 +241,8 @@ func (p Place) readLocal(object []byte) (*local, error) {
 	if err := json.Unmarshal(object, &from); err != nil {
 		return nil, fmt.Errorf("cannot read a Service: %w", err)
 	}
-	has := from.Status.addresses()
-	ours := from.Spec.LoadBalancerClass == "" && len(has) > 0 && slices.Contains(p.Addresses, has[0])
+	has := slices.DeleteFunc(from.Status.addresses(), func(a netip.Addr) bool { return !slices.Contains(p.Addresses, a) })
+	ours := from.Spec.LoadBalancerClass == "" && len(has) > 0
 	if !ours || from.Spec.ExternalTrafficPolicy != "Local" {
 		return nil, nil
 	}

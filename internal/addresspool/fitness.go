@@ -20,7 +20,7 @@ type fitness string
 
 const (
 	unfit    fitness = "kube-proxy or the pod network does not answer"
-	outdated fitness = "its rules may be out of date: it has been without the API, or its kernel has refused them"
+	outdated fitness = "its rules may be out of date: it has been without the API or IPv6, or its kernel has refused them"
 	fit      fitness = "may hold them"
 )
 
@@ -44,7 +44,7 @@ func (f fitness) rank(own uint8) (priority uint8, impaired bool) {
 type sight struct {
 	healthy bool // see Place.Health
 	hasAPI  bool
-	refused bool // the routes of local Services, by the kernel
+	refused bool // the routes of local Services, by the kernel; or the machine lacks a family of the pool
 	holds   bool // the addresses
 	needed  bool // their holder is unfit: any rules are better
 }

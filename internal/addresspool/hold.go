@@ -43,6 +43,9 @@ type Place struct {
 	// Nodes is the network of the nodes, Pods the range of all pods.
 	Nodes netip.Prefix `json:"nodes"`
 	Pods  netip.Prefix `json:"pods"`
+	// Nodes6 and Pods6 are the same of IPv6, where Addresses has some of that.
+	Nodes6 netip.Prefix `json:"nodes6,omitzero"`
+	Pods6  netip.Prefix `json:"pods6,omitzero"`
 	// Kubeconfig is the path of one whose user may watch Services and nodes.
 	Kubeconfig string `json:"kubeconfig"`
 }
@@ -54,8 +57,8 @@ func ReadPlace(path string) (Place, error) {
 	if err == nil {
 		err = json.Unmarshal(data, &p)
 	}
-	if err == nil && len(p.Addresses) == 0 {
-		err = errors.New("there are no addresses")
+	if err == nil && !slices.ContainsFunc(p.Addresses, netip.Addr.Is4) {
+		err = errors.New("there are no addresses of IPv4")
 	}
 	if err == nil {
 		router := p.router()
@@ -68,11 +71,11 @@ func ReadPlace(path string) (Place, error) {
 	return p, nil
 }
 
-// router advertises the first address for all of them: an advertisement has room for a few only.
+// router advertises the first address of IPv4 for all of them: an advertisement has room for a few only.
 // Nodes need not know of each other, since they are heard by all on their link.
 func (p Place) router() vrrp.Config {
 	return vrrp.Config{
-		VRID: p.ID, Addresses: p.Addresses[:1], Source: p.Own, Multicast: true, Priority: p.Priority, Interval: interval,
+		VRID: p.ID, Addresses: p.families()[0].Addresses[:1], Source: p.Own, Multicast: true, Anybody: true, Priority: p.Priority, Interval: interval,
 	}
 }
 
@@ -93,18 +96,27 @@ func (p Place) takePart(ctx context.Context, api Follower, repeaters vrrp.Repeat
 	if router.Interface, err = host.LinkOf(router.Source); err != nil {
 		return err
 	}
-	loadGuard := func(ctx context.Context) error { return load(ctx, guard(p.Addresses, router.Interface)) }
+	loadGuard := func(ctx context.Context) error {
+		return p.loadAll(ctx, func(f Place) string { return guard(f.Addresses, router.Interface) })
+	}
 	if err := loadGuard(ctx); err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, load(context.WithoutCancel(ctx), noGuard+noRoutes)) }()
+	defer func() {
+		err = errors.Join(err, p.loadAll(context.WithoutCancel(ctx), func(Place) string { return noGuard + noRoutes }))
+	}()
 	wire, err := vrrp.Open(ctx, router)
 	if err != nil {
 		return err
 	}
-	director := newDirector(p, log)
+	var directors []*director
+	for _, f := range p.families() {
+		directors = append(directors, newDirector(f, log))
+	}
 	runner, err := vrrp.New(router, wire, holder{router, p.Addresses}, func(c vrrp.Change) {
-		director.hold(c.To == vrrp.Active)
+		for _, d := range directors {
+			d.hold(c.To == vrrp.Active)
+		}
 		log.Info("addresses of Services", "state", c.To, "was", c.From, "reason", c.Reason, "peer", c.Peer)
 	}, repeaters.For(router))
 	if err != nil {
@@ -115,16 +127,19 @@ func (p Place) takePart(ctx context.Context, api Follower, repeaters vrrp.Repeat
 	var watching sync.WaitGroup
 	defer watching.Wait()
 	defer cancel()
-	watching.Go(func() { p.keepRank(ctx, runner, director, log) })
+	watching.Go(func() { p.keepRank(ctx, runner, directors, log) })
 	watching.Go(func() { keepGuard(ctx, log, loadGuard) })
-	watching.Go(func() { director.run(ctx, api) })
+	for _, d := range directors {
+		watching.Go(func() { d.run(ctx, api) })
+	}
 	return runner.Run(ctx)
 }
 
 // keepRank has the router take part as this node's fitness has it, until ctx ends.
-func (p Place) keepRank(ctx context.Context, runner *vrrp.Runner, d *director, log *slog.Logger) {
+func (p Place) keepRank(ctx context.Context, runner *vrrp.Runner, directors []*director, log *slog.Logger) {
+	hindered := func(d *director) bool { return d.refused.Load() || !d.place.ownNow().IsValid() }
 	see := func() sight {
-		s := sight{healthy: allAnswer(ctx, p.Health), hasAPI: allAnswer(ctx, p.API), refused: d.refused.Load()}
+		s := sight{healthy: allAnswer(ctx, p.Health), hasAPI: allAnswer(ctx, p.API), refused: slices.ContainsFunc(directors, hindered)}
 		runner.SetSide(s.side())
 		router := runner.Status()
 		s.holds, s.needed = router.State == vrrp.Active, router.ActivePriority == unfitPriority
@@ -166,8 +181,9 @@ type holder struct {
 
 // only is a holder of those that are on this machine now, or of those that are not.
 func (h holder) only(here bool) (vrrp.Holder, error) {
-	have, err := host.Addresses()
-	h.router.Addresses = slices.DeleteFunc(slices.Clone(h.all), func(a netip.Addr) bool { return slices.Contains(have, a) != here })
+	have, err := host.AllAddresses()
+	some := slices.DeleteFunc(slices.Clone(h.all), func(a netip.Addr) bool { return slices.Contains(have, a) != here })
+	h.router.Addresses, h.router.Excluded = slices.DeleteFunc(slices.Clone(some), netip.Addr.Is6), slices.DeleteFunc(some, netip.Addr.Is4)
 	return vrrp.NewHolder(h.router), err
 }
 

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"net/netip"
 	"slices"
+	"strings"
 
 	"kuorum/internal/kubeapi"
 )
@@ -50,7 +51,7 @@ func (k Keeper) readServices(ctx context.Context) ([]Service, error) {
 			Namespace: from.Metadata.Namespace, Name: from.Metadata.Name, UID: from.Metadata.UID,
 			Version: from.Metadata.ResourceVersion, Created: from.Metadata.CreationTimestamp,
 			Asks: from.Spec.LoadBalancerIP, Has: from.Status.addresses(),
-			OnlyIPv6: slices.Equal(from.Spec.IPFamilies, []string{"IPv6"}),
+			OnlyIPv6: slices.Equal(from.Spec.IPFamilies, []string{"IPv6"}), DualStack: len(from.Spec.IPFamilies) > 1,
 		})
 		return nil
 	})
@@ -95,7 +96,7 @@ func (k Keeper) readLedger(ctx context.Context) (record, error) {
 	}
 	ledger := Ledger{}
 	for address, owner := range object.Data {
-		ledger[parse(address)] = owner // people may write something else there, which does not last
+		ledger[parse(strings.ReplaceAll(address, "-", ":"))] = owner // people may write something else there, which does not last
 	}
 	return record{ledger, object.Metadata.ResourceVersion}, err
 }
@@ -109,7 +110,11 @@ func (k Keeper) writeLedger(ctx context.Context, version string, next Ledger) er
 	if version != "" {
 		metadata["resourceVersion"] = version
 	}
-	body, err := json.Marshal(map[string]any{"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": next})
+	data := map[string]string{}
+	for address, owner := range next {
+		data[strings.ReplaceAll(address.String(), ":", "-")] = owner // a key may have no colon
+	}
+	body, err := json.Marshal(map[string]any{"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data})
 	if err != nil {
 		return err
 	}

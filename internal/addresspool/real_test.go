@@ -62,14 +62,21 @@ const (
 		"ports":[{"name":"http","protocol":"TCP","port":80,"targetPort":8080,"nodePort":30080}]},"status":{"loadBalancer":{"ingress":[{"ip":"10.77.0.100","ipMode":"VIP"}]}}}`
 	itsPods = `{"apiVersion":"discovery.k8s.io/v1","kind":"EndpointSlice","metadata":{"name":"web-1","namespace":"default","resourceVersion":"1","labels":{"kubernetes.io/service-name":"web"}},
 		"addressType":"IPv4","endpoints":[{"addresses":["10.77.0.50"],"conditions":{"ready":true}}],"ports":[{"name":"http","protocol":"TCP","port":8080}]}`
-	itsNode = `{"apiVersion":"v1","kind":"Node","metadata":{"name":"node","resourceVersion":"1"},"status":{"addresses":[{"type":"InternalIP","address":%q}]}}`
+	itsNode = `{"apiVersion":"v1","kind":"Node","metadata":{"name":"node","resourceVersion":"1"},"status":{"addresses":[{"type":"InternalIP","address":%q},{"type":"InternalIP","address":%q}]}}`
 )
 
+// six is a text with the site's addresses of IPv6 for those of IPv4.
+func six(text string) string {
+	return strings.NewReplacer("10.77.0.", "fd77::", "10.78.0.", "fd78::", "/24", "/64", "/32", "/128", "IPv4", "IPv6", "local-1", "local-6").Replace(text)
+}
+
+func nodeWith(address string) string { return fmt.Sprintf(itsNode, address, six(address)) }
+
 func serveAPI(args []string) error {
-	node := fmt.Sprintf(itsNode, args[0])
+	node, local := nodeWith(args[0]), fmt.Sprintf(itsLocalPod, args[0])
 	kinds := map[string][2]string{
 		"/api/v1/nodes": {`"v1","kind":"NodeList"`, node}, "/api/v1/services": {`"v1","kind":"ServiceList"`, aService + "," + aLocalService},
-		"/apis/discovery.k8s.io/v1/endpointslices": {`"discovery.k8s.io/v1","kind":"EndpointSliceList"`, itsPods + "," + fmt.Sprintf(itsLocalPod, args[0])},
+		"/apis/discovery.k8s.io/v1/endpointslices": {`"discovery.k8s.io/v1","kind":"EndpointSliceList"`, itsPods + "," + local + "," + six(local)},
 		"/apis/networking.k8s.io/v1/servicecidrs":  {`"networking.k8s.io/v1","kind":"ServiceCIDRList"`, ""},
 	}
 	return http.ListenAndServe("127.0.0.1:8001", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { //nolint:gosec // a test
@@ -97,24 +104,26 @@ type site struct {
 	holding []*exec.Cmd
 	client  *testnet.Machine
 	all     []netip.Addr
+	local   netip.Addr // where clients look for the Service with the policy Local
 }
 
-func newSite(t *testing.T, size int) *site {
+// newSite has a pool of so many addresses of IPv4, and more.
+func newSite(t *testing.T, size int, more ...netip.Addr) *site {
 	t.Helper()
 	proxy, err := filepath.Abs(bundle + "kube-proxy")
 	if err != nil {
 		t.Fatal(err)
 	}
 	sw, dir := testnet.New(t), t.TempDir()
-	s := &site{t: t, sw: sw, client: sw.Machine("client", "10.77.0.9/24")}
+	s := &site{t: t, sw: sw, all: more, client: sw.Machine("client", "10.77.0.9/24", "fd77::9/64")}
 	testnet.Start(t, sw.Machine("pod", "10.77.0.50/24").Role("serve", ":8080", "the pod"))
 	for i := range size {
 		s.all = append(s.all, netip.AddrFrom4([4]byte{10, 77, 0, byte(100 + i)}))
 	}
 	for i := range 3 {
 		own := fmt.Sprintf("10.77.0.%d", i+11)
-		m := sw.Machine(fmt.Sprint("node", i), own+"/24")
-		m.Run("sysctl", "-qw", "net.ipv4.ip_forward=1")
+		m := sw.Machine(fmt.Sprint("node", i), own+"/24", six(own+"/24"))
+		m.Run("sysctl", "-qw", "net.ipv4.ip_forward=1", "net.ipv6.conf.all.forwarding=1")
 		write := func(name, text string) string {
 			path := filepath.Join(dir, fmt.Sprint(i, name))
 			if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
@@ -130,7 +139,7 @@ mode: nftables
 bindAddress: %[1]s
 healthzBindAddress: %[1]s:10256
 metricsBindAddress: 127.0.0.1:10249
-clusterCIDR: 10.244.0.0/16
+clusterCIDR: 10.244.0.0/16,fd00:10::/56
 hostnameOverride: node
 clientConnection: {kubeconfig: %[2]s, contentType: application/json}
 conntrack: {maxPerCore: 0, min: 0, tcpEstablishedTimeout: 0s, tcpCloseWaitTimeout: 0s}
@@ -159,6 +168,7 @@ func (s *site) join(m *testnet.Machine, place Place) {
 	s.t.Helper()
 	place.Addresses, place.ID = s.all, 52
 	place.Nodes, place.Pods = netip.MustParsePrefix("10.77.0.0/24"), netip.MustParsePrefix("10.244.0.0/16")
+	place.Nodes6, place.Pods6 = netip.MustParsePrefix("fd77::/64"), netip.MustParsePrefix("fd00:10::/56")
 	path := filepath.Join(s.t.TempDir(), "place.json")
 	text, err := json.Marshal(place)
 	if err == nil {
@@ -178,7 +188,7 @@ func (s *site) holders() []int {
 	var holders []int
 	for i, m := range s.nodes {
 		have := m.Run("ip", "-o", "address", "show", "dev", testnet.Link)
-		if !slices.ContainsFunc(s.all, func(a netip.Addr) bool { return !strings.Contains(have, " "+a.String()+"/32") }) {
+		if !slices.ContainsFunc(s.all, func(a netip.Addr) bool { return !strings.Contains(have, fmt.Sprintf(" %s/%d", a, a.BitLen())) }) {
 			holders = append(holders, i)
 		}
 	}
@@ -278,7 +288,7 @@ func TestRealHolders(t *testing.T) {
 
 // TestRealTryRoutes: doctor finds no fault with a kernel on which the other tests pass.
 func TestRealTryRoutes(t *testing.T) {
-	if err := TryRoutes(t.Context()); err != nil {
+	if err := TryRoutes(t.Context(), append(pool(1), parse("fd77::100"))); err != nil {
 		t.Error(err)
 	}
 }

@@ -27,15 +27,15 @@ import (
 // A Service with the policy Local, which has a pod in the network of each node.
 const (
 	aLocalService = `{"apiVersion":"v1","kind":"Service","metadata":{"name":"local","namespace":"default","resourceVersion":"1","uid":"b"},
-		"spec":{"type":"LoadBalancer","clusterIP":"10.96.0.8","clusterIPs":["10.96.0.8"],"ipFamilies":["IPv4"],"externalTrafficPolicy":"Local","internalTrafficPolicy":"Cluster",
+		"spec":{"type":"LoadBalancer","clusterIP":"10.96.0.8","clusterIPs":["10.96.0.8","fd96::8"],"ipFamilies":["IPv4","IPv6"],"externalTrafficPolicy":"Local","internalTrafficPolicy":"Cluster",
 		"healthCheckNodePort":32000,"ports":[{"name":"t","protocol":"TCP","port":80,"nodePort":30081},{"name":"u","protocol":"UDP","port":80,"nodePort":30081}]},
-		"status":{"loadBalancer":{"ingress":[{"ip":"10.77.0.102","ipMode":"VIP"}]}}}`
+		"status":{"loadBalancer":{"ingress":[{"ip":"10.77.0.102","ipMode":"VIP"},{"ip":"fd77::102","ipMode":"VIP"}]}}}`
 	itsLocalPod = `{"apiVersion":"discovery.k8s.io/v1","kind":"EndpointSlice","metadata":{"name":"local-1","namespace":"default","resourceVersion":"1","labels":{"kubernetes.io/service-name":"local"}},
 		"addressType":"IPv4","endpoints":[{"addresses":[%q],"nodeName":"node","conditions":{"ready":true}}],"ports":[{"name":"t","protocol":"TCP","port":8081},{"name":"u","protocol":"UDP","port":8081}]}`
 )
 
 // unready has a node fail the health checks of that Service.
-const unready = "table ip unready { chain in { type filter hook input priority 0; tcp dport 32000 reject with tcp reset; }; }"
+const unready = "table inet unready { chain in { type filter hook input priority 0; tcp dport 32000 reject with tcp reset; }; }"
 
 // siteAPI tells a director of that Service, and of the nodes of a site.
 type siteAPI struct{}
@@ -43,7 +43,7 @@ type siteAPI struct{}
 func (siteAPI) Follow(ctx context.Context, path string, heed func(kubeapi.Event)) {
 	objects := []string{aService, aLocalService}
 	if path == nodesPath {
-		objects = []string{fmt.Sprintf(itsNode, "10.77.0.11"), fmt.Sprintf(itsNode, "10.77.0.12"), fmt.Sprintf(itsNode, "10.77.0.13")}
+		objects = []string{nodeWith("10.77.0.11"), nodeWith("10.77.0.12"), nodeWith("10.77.0.13")}
 	}
 	for i, object := range objects {
 		heed(kubeapi.Event{Kind: kubeapi.Put, Name: strconv.Itoa(i), Object: []byte(object)})
@@ -57,7 +57,7 @@ func localPod(args []string) error {
 	answer := func(client net.Addr, line string) []byte {
 		return fmt.Appendln(nil, args[0], netip.MustParseAddrPort(client.String()).Addr(), line)
 	}
-	packets, err := (&net.ListenConfig{}).ListenPacket(context.Background(), "udp4", ":8081")
+	packets, err := (&net.ListenConfig{}).ListenPacket(context.Background(), "udp", ":8081")
 	if err != nil {
 		return err
 	}
@@ -68,7 +68,7 @@ func localPod(args []string) error {
 			}
 		}
 	}()
-	listener, err := (&net.ListenConfig{}).Listen(context.Background(), "tcp4", ":8081")
+	listener, err := (&net.ListenConfig{}).Listen(context.Background(), "tcp", ":8081")
 	for err == nil {
 		var conn net.Conn
 		if conn, err = listener.Accept(); err == nil {
@@ -105,7 +105,7 @@ func (s *site) connect(client *os.File, network, line string) (map[int][]net.Con
 	conns := map[int][]net.Conn{}
 	for range 30 {
 		limited, cancel := context.WithTimeout(s.t.Context(), 300*time.Millisecond)
-		conn, err := host.DialIn(limited, client, network, "10.77.0.102:80")
+		conn, err := host.DialIn(limited, client, network, netip.AddrPortFrom(s.local, 80).String())
 		if cancel(); err != nil {
 			return nil, err
 		}
@@ -145,14 +145,17 @@ func (s *site) goOn(conns []net.Conn, node int, when string) {
 	}
 }
 
-// behindRouter is a client to which packets of 1200 bytes come, and no longer ones.
+// behindRouter is a client to which packets of 1280 bytes come, and no longer ones.
 func (s *site) behindRouter() *testnet.Machine {
-	router, far := s.sw.Machine("router", "10.77.0.1/24", "10.78.0.1/24"), s.sw.Machine("far", "10.78.0.9/24")
-	router.Run("sysctl", "-qw", "net.ipv4.ip_forward=1", "net.ipv4.conf.all.send_redirects=0", "net.ipv4.conf."+testnet.Link+".send_redirects=0")
-	router.Run("ip", "route", "add", "10.78.0.9", "dev", testnet.Link, "mtu", "lock", "1200")
-	far.Run("ip", "route", "add", "default", "via", "10.78.0.1")
+	router := s.sw.Machine("router", "10.77.0.1/24", "10.78.0.1/24", "fd77::1/64", "fd78::1/64")
+	far := s.sw.Machine("far", "10.78.0.9/24", "fd78::9/64")
+	router.Run("sysctl", "-qw", "net.ipv4.ip_forward=1", "net.ipv6.conf.all.forwarding=1")
+	router.Run("nft", "table inet quiet { chain out { type filter hook output priority 0; icmp type redirect drop; icmpv6 type nd-redirect drop; }; }")
+	both := func(m *testnet.Machine, command string) { m.Run("sh", "-c", command+" && "+six(command)) }
+	both(router, "ip route add 10.78.0.9 mtu lock 1280 dev "+testnet.Link)
+	both(far, "ip route add default via 10.78.0.1")
 	for _, m := range s.nodes {
-		m.Run("ip", "route", "add", "default", "via", "10.77.0.1")
+		both(m, "ip route add default via 10.77.0.1")
 	}
 	return far
 }
@@ -160,7 +163,17 @@ func (s *site) behindRouter() *testnet.Machine {
 // TestRealLocalService: with the policy Local the pods of all nodes get clients, and see their addresses. Connections stay with a
 // node that gets no new ones, and with all others when the holder dies.
 func TestRealLocalService(t *testing.T) {
-	s, all := newSite(t, 3), []int{0, 1, 2}
+	for _, local := range []string{"10.77.0.102", "fd77::102"} {
+		t.Run(local, func(t *testing.T) {
+			t.Parallel()
+			localServiceAt(t, parse(local))
+		})
+	}
+}
+
+func localServiceAt(t *testing.T, local netip.Addr) {
+	s, all := newSite(t, 3, parse("fd77::102")), []int{0, 1, 2}
+	s.local = local
 	for i, m := range s.nodes {
 		testnet.Start(t, m.Role("local", strconv.Itoa(i)))
 	}
@@ -171,7 +184,7 @@ func TestRealLocalService(t *testing.T) {
 	s.reaches(client, "udp", long, all, "by UDP, in fragments")
 	s.reaches(s.behindRouter().File(), "tcp", long, all, "by a way for short packets")
 	holder := s.holder()
-	if _, err := host.DialIn(t.Context(), client, "tcp", "10.77.0.102:7000"); !errors.Is(err, syscall.ECONNREFUSED) {
+	if _, err := host.DialIn(t.Context(), client, "tcp", netip.AddrPortFrom(local, 7000).String()); !errors.Is(err, syscall.ECONNREFUSED) {
 		t.Errorf("at a port that is not the Service's: %v", err)
 	}
 
@@ -180,17 +193,17 @@ func TestRealLocalService(t *testing.T) {
 		s.nodes[node].Run("nft", unready)
 		meanwhile := s.reaches(client, "tcp", "hello", without(node), fmt.Sprintf("while node %d has none, and %d the addresses", node, holder))
 		s.goOn(before[node], node, "while it gets no new ones")
-		s.nodes[node].Run("nft", "delete table ip unready")
+		s.nodes[node].Run("nft", "delete table inet unready")
 		s.reaches(client, "tcp", "hello", all, "when it has a pod again")
 		for other, conns := range meanwhile {
 			s.goOn(conns, other, "when another has its share again")
 		}
 	}
 
-	s.nodes[holder].Run("nft", "delete table ip "+routesTable)
+	s.nodes[holder].Run("nft", spell(local, "delete table $ip "+routesTable))
 	before := s.reaches(client, "tcp", "hello", all, "when the rules were removed")
 	for _, m := range s.nodes { // the others hear of changes later
-		for begin := time.Now(); strings.Count(m.Run("nft", "list chain ip "+routesTable+" share"), "frag-needed") != 2; pause.For(t.Context(), 100*time.Millisecond) {
+		for begin := time.Now(); strings.Count(m.Run("nft", spell(local, "list table $ip "+routesTable)), "limit rate") != 2; pause.For(t.Context(), 100*time.Millisecond) {
 			if time.Since(begin) > 2*standby*checkEvery {
 				t.Fatal("a node without the addresses does not know of both others")
 			}

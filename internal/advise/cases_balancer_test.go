@@ -43,6 +43,9 @@ func TestVirtualIPOfBalancers(t *testing.T) {
 		want   []string
 	}{
 		{name: "at one", states: []string{backup, active}},
+		{name: "at one, and none has IPv6", states: []string{backup, active}, change: func(w *world) {
+			w.spec.Spec.Endpoint.VIP.IPv6, w.node("lb1").NoIPv6, w.node("lb2").NoIPv6 = "2001:2::6443", true, true
+		}, want: []string{"critical family-missing lb2", "warning family-missing lb1"}},
 		{name: "at both", states: []string{active, active}, want: []string{"critical vip-twice"}},
 		{name: "at none", states: []string{backup, backup}, want: []string{"critical vip-nobody"}},
 		{name: "perhaps at one that is silent", states: []string{backup, backup}, change: func(w *world) { w.lose("lb2") }, want: []string{"warning node-unreachable lb2"}},

@@ -111,6 +111,10 @@ func lostScenes() []scene {
 		{name: "a worker at another address", workers: 1, change: lost([]string{"198.18.0.64"}, "w1"), state: cluster.StateDegraded, want: []string{"critical address-lost w1"}},
 		{name: "a server at another address", change: lost([]string{"198.18.0.62"}, "cp2"), state: cluster.StateDegraded, want: []string{"critical address-lost cp2"}},
 		{name: "a server without IPv6", change: func(w *world) { w.node("cp2").NoIPv6 = true }, state: cluster.StateDegraded, want: []string{"warning family-missing cp2"}},
+		{name: "a holder without IPv6", change: func(w *world) {
+			w.spec.Spec.Endpoint.VIP.IPv6, w.node("cp2").NoIPv6 = "2001:2::6443", true
+			w.node("cp2").VIP = &cluster.VIPStatus{State: cluster.VIPActive}
+		}, state: cluster.StateDegraded, want: []string{"critical family-missing cp2"}},
 		{name: "a server without address", change: lost(nil, "cp2"), state: cluster.StateDegraded, want: []string{"critical address-lost cp2"}},
 		{name: "a server at another address, the others off", change: func(w *world) {
 			lost([]string{"198.18.0.62"}, "cp1")(w)

@@ -129,12 +129,15 @@ func (v *view) virtualIP() []cluster.Finding {
 	address := v.spec.Spec.Endpoint.Address
 	switch {
 	case len(holders) > 1:
-		both := strings.Join(holders, " and ")
+		both, causes := strings.Join(holders, " and "), "a firewall, a cut network."
+		if v.spec.Spec.Endpoint.VIP.Multicast {
+			causes = "a switch that drops multicast to 224.0.0.18, " + causes
+		}
 		return []cluster.Finding{{
 			Code: codeVIPTwice, Severity: cluster.SeverityCritical,
 			What: fmt.Sprintf("the virtual IP %s is at %s at the same time", address, both),
 			Why:  "they do not hear each other's advertisements (VRRP, IP protocol 112)",
-			Do:   "Find what is between " + both + ": a firewall, a cut network.",
+			Do:   "Find what is between " + both + ": " + causes,
 		}}
 	case len(holders) == 1 || elsewhere || why == nil:
 		return nil

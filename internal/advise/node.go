@@ -134,17 +134,30 @@ func (v *view) lost() []cluster.Finding {
 	return all
 }
 
-// withoutIPv6 is the nodes that seem well, and carry only one of their pods' two families.
+// withoutIPv6 is the nodes that seem well, and carry only one of the two families of their pods, or of the virtual IP.
 func (v *view) withoutIPv6() []cluster.Finding {
 	var all []cluster.Finding
 	for _, r := range v.answering() {
-		if r.Status.NoIPv6 && r.Status.Lost == "" {
-			all = append(all, cluster.Finding{
-				Code: codeFamilyMissing, Severity: cluster.SeverityWarning, Node: r.Name,
-				What: "pods on " + r.Name + " reach others by IPv4 only", Why: "its machine has no address in spec.network.ipv6.nodes",
-				Do: fmt.Sprintf("Give it one, on the link that has %s. Then delete the pods that have started there meanwhile.", r.Address),
-			})
+		if !r.Status.NoIPv6 || r.Status.Lost != "" {
+			continue
 		}
+		f := cluster.Finding{
+			Code: codeFamilyMissing, Severity: cluster.SeverityWarning, Node: r.Name,
+			Why: "its machine has no address in spec.network.ipv6.nodes", Do: fmt.Sprintf("Give it one, on the link that has %s.", r.Address),
+		}
+		var costs []string
+		if v.spec.HoldsVIPv6(r.Name) {
+			costs = append(costs, fmt.Sprintf("%s cannot answer at the virtual IP %s", r.Name, v.spec.VIPv6()))
+			if r.Status.VIP != nil && r.Status.VIP.State == cluster.VIPActive {
+				f.Severity, costs[0] = cluster.SeverityCritical, costs[0]+", which it holds"
+			}
+		}
+		if r.Role != cluster.RoleBalancer {
+			costs = append(costs, "pods on "+r.Name+" reach others by IPv4 only")
+			f.Do += " Then delete the pods that have started there meanwhile."
+		}
+		f.What = strings.Join(costs, ", and ")
+		all = append(all, f)
 	}
 	return all
 }

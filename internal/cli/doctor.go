@@ -233,7 +233,7 @@ func (p patient) examineKernel(ctx context.Context) []doctor.Check {
 		checks = append(doctor.Backend(network), doctor.ConnectTimeout(podnet.TryConnectTimeout(ctx, network)))
 	}
 	if p.mayRunPods() && len(network.LoadBalancers.Addresses) > 0 {
-		checks = append(checks, doctor.LocalTraffic(addresspool.TryRoutes(ctx)))
+		checks = append(checks, doctor.LocalTraffic(addresspool.TryRoutes(ctx, network.LoadBalancers.Pool())))
 	}
 	if p.mayRunEtcd() {
 		checks = append(checks, doctor.SocketDestroy(host.TryReset()))

@@ -139,7 +139,7 @@ func (a *app) balancerFiles(b foreignBalancer, names []string) error {
 
 // certified tells whether the certificates of the API servers name an address.
 func certified(spec *cluster.Spec, address netip.Addr) bool {
-	return address.IsLoopback() || address.String() == spec.EndpointHost() ||
+	return address.IsLoopback() || spec.IsEndpoint(address) ||
 		slices.ContainsFunc(spec.KubernetesNodes(), func(n cluster.Node) bool { return n.Address == address.String() })
 }
 
@@ -239,7 +239,7 @@ func sharesNoRouter(spec *cluster.Spec, r loadbalancer.Router) error {
 	if !spec.ServersHoldVIP() {
 		owners = "balancers"
 	}
-	if r.Address.IsValid() && r.Address.String() == spec.EndpointHost() {
+	if spec.IsEndpoint(r.Address) {
 		return &cluster.Problem{
 			What: fmt.Sprintf("%s is kept by the cluster's own %s", r.Address, owners), Why: why + "two would answer for one address",
 			Do: "take another --address, or make a cluster with spec.endpoint {type: address, address: ...}", Exit: cluster.ExitRefused,

@@ -321,6 +321,9 @@ func routes(s *cluster.NodeStatus) bool {
 // virtual IP and does not.
 func vipHeir(spec *cluster.Spec, s cluster.Status, name, holder string) (string, error) {
 	var unfit, names []string
+	hasIPv6 := func(name string) bool {
+		return slices.ContainsFunc(s.Nodes, func(r cluster.NodeReport) bool { return r.Name == name && r.Status != nil && !r.Status.NoIPv6 })
+	}
 	for _, n := range spec.VIPHolders() {
 		names = append(names, n.Name)
 	}
@@ -332,6 +335,8 @@ func vipHeir(spec *cluster.Spec, s cluster.Status, name, holder string) (string,
 		case n.Name == holder:
 		case n.Status == nil || n.Status.VIP == nil || n.Status.VIP.Error != "":
 			why = n.Name + " does not answer"
+		case n.Status.NoIPv6 && spec.HoldsVIPv6(n.Name) && hasIPv6(holder):
+			why = n.Name + " has no address in spec.network.ipv6.nodes"
 		case n.Status.VIP.Impaired:
 			why = "the balancer of " + n.Name + " reaches no API server, or too few servers"
 		case !routes(n.Status):

@@ -5,6 +5,7 @@ import (
 	"net"
 	"net/netip"
 	"net/url"
+	"slices"
 	"strconv"
 	"time"
 
@@ -44,6 +45,10 @@ type VirtualIP struct {
 	// Interval between the holder's advertisements, in steps of 10 ms. After
 	// three that did not come, and up to one more, another server takes over.
 	Interval Duration `json:"interval,omitempty"`
+	// Multicast has advertisements sent to 224.0.0.18, and not to each of the others.
+	Multicast bool `json:"multicast,omitempty"`
+	// IPv6 is a second virtual IP, in Network.IPv6.Nodes. Who holds Endpoint.Address holds it too (ADR 0073).
+	IPv6 string `json:"ipv6,omitempty"`
 }
 
 const (
@@ -76,7 +81,31 @@ func (s *Spec) VIPHolders() []Node {
 	return nil
 }
 
-// VIPKeeper is the component by which nodes hold it.
+// VIPv6 is the second virtual IP; zero where there is none.
+func (s *Spec) VIPv6() netip.Addr {
+	address, _ := netip.ParseAddr(s.Spec.Endpoint.VIP.IPv6)
+	return address
+}
+
+// HoldsVIPv6 tells whether there is a second virtual IP, and that node is among its holders.
+func (s *Spec) HoldsVIPv6(name string) bool {
+	return s.VIPv6().IsValid() && slices.ContainsFunc(s.VIPHolders(), func(n Node) bool { return n.Name == name })
+}
+
+// NeedsIPv6 tells whether a node's machine is to have an address of its own in Network.IPv6.Nodes.
+func (s *Spec) NeedsIPv6(n Node) bool {
+	return n.Role.RunsPods() && s.Spec.Network.DualStack() || s.HoldsVIPv6(n.Name)
+}
+
+// Twin is the address in a network of IPv6 that a lab gives to the machine with one of IPv4: it ends with that, such as
+// 2001:2::c612:b with 198.18.0.11.
+func Twin(network netip.Prefix, address netip.Addr) netip.Prefix {
+	bytes, last := network.Addr().As16(), address.As4()
+	copy(bytes[12:], last[:])
+	return netip.PrefixFrom(netip.AddrFrom16(bytes), network.Bits())
+}
+
+// VIPKeeper is the component by which nodes hold the virtual IP.
 func (s *Spec) VIPKeeper() string {
 	if s.Spec.Endpoint.Type == EndpointHAProxy {
 		return "keepalived"
@@ -92,6 +121,12 @@ func (s *Spec) EndpointHost() string {
 		return s.Spec.Endpoint.Address
 	}
 	return host
+}
+
+// IsEndpoint tells whether others find the API at that address.
+func (s *Spec) IsEndpoint(a netip.Addr) bool {
+	host, _ := netip.ParseAddr(s.EndpointHost())
+	return a.IsValid() && (a == host || a == s.VIPv6())
 }
 
 // EndpointPort is where clients connect to the API there.
@@ -190,7 +225,7 @@ func (b *Body) foreignEtcd() []foreignHost {
 // spares checks that no node will announce the address of one of these hosts for s.
 func (v *validator) spares(path string, s span, hosts []foreignHost) {
 	for _, h := range hosts {
-		if h.address.Is4() && s.contains(h.address) {
+		if h.address.IsValid() && s.contains(h.address) {
 			v.clash([]string{path, h.path}, "%s is another machine's (%s): choose one that is nobody's own", h.address, h.path)
 		}
 	}
@@ -207,6 +242,9 @@ func (v *validator) endpoint() {
 	switch e.Type {
 	case EndpointVIP, EndpointHAProxy:
 		v.virtualIP(e)
+		if e.VIP.IPv6 != "" {
+			v.virtualIPv6(e)
+		}
 	case EndpointLocal:
 		if e.Address != "" {
 			v.clash([]string{endpointPath + ".address", endpointPath + ".type"}, "there is no address with the type \"local\": leave it out")
@@ -245,6 +283,9 @@ func (v *validator) virtualIP(e Endpoint) {
 		return
 	}
 	address, wrong := ipv4Addr(e.Address)
+	if isFamily(e.Address, netip.Addr.Is6) {
+		wrong = quote(e.Address) + " is IPv6: that goes into " + endpointPath + ".vip.ipv6, beside one of IPv4 here"
+	}
 	if wrong != "" {
 		v.refuse(path, "%s", wrong)
 		return
@@ -259,6 +300,48 @@ func (v *validator) virtualIP(e Endpoint) {
 			v.clash([]string{path, item(nodesPath, i) + ".address"}, "%s is the address of %s: the virtual IP is nobody's own", address, n.Name)
 		}
 	}
+}
+
+func (v *validator) virtualIPv6(e Endpoint) {
+	const path = endpointPath + ".vip.ipv6"
+	address, wrong := ipv6Addr(e.VIP.IPv6)
+	if wrong != "" {
+		v.refuse(path, "%s", wrong)
+		return
+	}
+	if v.freeIPv6(path, address) {
+		v.spares(path, span{address, address}, v.spec.Spec.foreign())
+	}
+}
+
+// ipv6Addr reads an address; otherwise it says what is wrong with the text.
+func ipv6Addr(text string) (netip.Addr, string) {
+	if a, _ := netip.ParseAddr(text); a.Unmap().Is6() && a.Zone() == "" {
+		return a, ""
+	}
+	return netip.Addr{}, quote(text) + " is not an IPv6 address such as 2001:2::6443"
+}
+
+// freeIPv6 checks that nodes can hold an address in turns, and tells whether they can.
+func (v *validator) freeIPv6(path string, address netip.Addr) bool {
+	n, both := v.spec.Spec.Network, []string{path, "spec.network.ipv6.nodes"}
+	network, wrong := ipv6Range(n.IPv6.Nodes)
+	nodes, _ := netip.ParsePrefix(n.Nodes)
+	last := netip.AddrFrom4([4]byte(address.AsSlice()[12:]))
+	switch {
+	case !n.DualStack():
+		v.refuse(path, "this cluster has IPv4 only: give it the ranges of spec.network.ipv6")
+	case wrong != "": // said of the network
+	case !network.Contains(address):
+		v.clash(both, "%s is not in the nodes' network %s", address, network)
+	case address == network.Addr(): // RFC 4291 section 2.6.1
+		v.clash(both, "%s is for the routers of %s: choose another", address, network)
+	case nodes.Contains(last) && Twin(network, last).Addr() == address && !v.spec.IsEndpoint(last) && !slices.Contains(n.LoadBalancers.Pool(), last):
+		v.refuse(path, "%s is what the machine at %s has in a lab: choose another", address, last)
+	default:
+		return true
+	}
+	return false
 }
 
 // foreignEndpoint takes an IP address or a name, with or without a port.

@@ -3,6 +3,7 @@ package cluster
 import (
 	"fmt"
 	"net/netip"
+	"slices"
 	"strings"
 	"time"
 )
@@ -86,7 +87,7 @@ func (n Network) ServiceRanges() string {
 
 // LoadBalancers are the addresses that Services of type LoadBalancer get (ADR 0038).
 type LoadBalancers struct {
-	// Addresses in Network.Nodes that no machine has, each alone or as FIRST-LAST.
+	// Addresses in Network.Nodes that no machine has, and maybe some in Network.IPv6.Nodes, each alone or as FIRST-LAST.
 	// Without any, Services of that type get none.
 	Addresses []string `json:"addresses,omitempty"`
 	// ID tells virtual routers on one network apart, 1 to 255; the API's virtual IP
@@ -98,13 +99,8 @@ type LoadBalancers struct {
 func (l LoadBalancers) Pool() []netip.Addr {
 	var all []netip.Addr
 	for _, text := range l.Addresses {
-		s, wrong := readSpan(text)
-		if wrong != "" {
-			continue // Validate tells
-		}
-		for a := s.first; len(all) <= maxPool && a.Compare(s.last) <= 0; a = a.Next() {
-			all = append(all, a)
-		}
+		s, _ := readSpan(text) // Validate tells
+		all = s.appendTo(all)
 	}
 	return all
 }
@@ -255,30 +251,6 @@ func (v *validator) podPrefix(pods netip.Prefix) {
 	}
 }
 
-// span is a range of addresses, both ends included.
-type span struct{ first, last netip.Addr }
-
-// readSpan reads an address, or two with a hyphen; otherwise it says what is wrong.
-func readSpan(text string) (span, string) {
-	from, to, two := strings.Cut(text, "-")
-	first, wrong := ipv4Addr(from)
-	last := first
-	if two && wrong == "" {
-		last, wrong = ipv4Addr(to)
-	}
-	switch {
-	case wrong != "":
-		return span{}, wrong + ", nor a range such as 192.0.2.10-192.0.2.19"
-	case last.Less(first):
-		return span{}, quote(text) + " ends before it begins"
-	}
-	return span{first, last}, ""
-}
-
-func (s span) contains(a netip.Addr) bool { return s.first.Compare(a) <= 0 && a.Compare(s.last) <= 0 }
-
-func (s span) overlaps(other span) bool { return s.contains(other.first) || other.contains(s.first) }
-
 // loadBalancers checks the addresses of Services: they must be nobody's own, in the one
 // network in which a node can take them from another.
 func (v *validator) loadBalancers() {
@@ -299,14 +271,12 @@ func (v *validator) loadBalancers() {
 		return // said of the network
 	}
 	spans := make([]span, len(l.Addresses))
-	total := uint64(0)
 	for i, text := range l.Addresses {
 		at := item(path, i)
 		if spans[i], wrong = readSpan(text); wrong != "" {
 			v.refuse(at, "%s", wrong)
 			continue
 		}
-		total += uint64(number(spans[i].last)-number(spans[i].first)) + 1
 		for j, other := range spans[:i] {
 			if other.first.IsValid() && spans[i].overlaps(other) {
 				v.refuse(at, "%s overlaps %s", quote(text), item(path, j))
@@ -314,16 +284,23 @@ func (v *validator) loadBalancers() {
 		}
 		v.free(at, spans[i], network)
 	}
-	if total > maxPool {
-		v.refuse(path, "%d addresses are too many: use at most %d", total, maxPool)
+	switch pool := l.Pool(); {
+	case len(pool) > maxPool:
+		v.refuse(path, "these are too many addresses: use at most %d", maxPool)
+	case len(pool) > 0 && !slices.ContainsFunc(pool, netip.Addr.Is4):
+		v.refuse(path, "all are of IPv6: add one of IPv4, by which nodes agree on who holds them")
 	}
 }
 
 // free checks that nobody has an address of s.
 func (v *validator) free(path string, s span, network netip.Prefix) {
-	for _, end := range []netip.Addr{s.first, s.last} {
-		if wrong := notForNode(end, network); wrong != "" {
-			v.clash([]string{path, "spec.network.nodes"}, "%s %s", end, wrong)
+	for _, a := range append([]netip.Addr{s.first, s.last}, s.appendTo(nil)...) {
+		if a.Is6() {
+			if !v.freeIPv6(path, a) {
+				return
+			}
+		} else if wrong := notForNode(a, network); wrong != "" {
+			v.clash([]string{path, "spec.network.nodes"}, "%s %s", a, wrong)
 			return
 		}
 	}
@@ -335,6 +312,9 @@ func (v *validator) free(path string, s span, network netip.Prefix) {
 	v.spares(path, s, v.spec.Spec.foreignEtcd()) // a name server may be a Service
 	if a, err := netip.ParseAddr(v.spec.EndpointHost()); err == nil && s.contains(a) {
 		v.clash([]string{path, endpointPath + ".address"}, "%s is the address of the API", a)
+	}
+	if a := v.spec.VIPv6(); s.contains(a) {
+		v.clash([]string{path, endpointPath + ".vip.ipv6"}, "%s is the address of the API", a)
 	}
 }
 

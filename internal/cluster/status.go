@@ -51,7 +51,7 @@ type NodeStatus struct {
 	// machine, which has Addresses. Nothing of the node is started then.
 	Lost      string   `json:"lost,omitempty"`
 	Addresses []string `json:"addresses,omitempty"`
-	// NoIPv6 tells that its pods are to have IPv6, and its machine has no address for that.
+	// NoIPv6 tells that its pods, or the virtual IP, are to have IPv6, and its machine has no address for that.
 	NoIPv6 bool `json:"noIPv6,omitempty"`
 }
 
@@ -350,4 +350,19 @@ func VIPHolder(reports []NodeReport) (name string, since time.Time) {
 		name = reports[i].Name
 	}
 	return name, since
+}
+
+// VIPHeirs are those to whom a holder may hand the virtual IP over, in their order, but those that lack IPv6 last.
+func VIPHeirs(reports []NodeReport, holder string) []NodeReport {
+	var whole, lacking []NodeReport
+	for _, r := range reports {
+		switch s := r.Status; {
+		case r.Name == holder || s == nil || s.Stopping || s.VIP == nil || s.VIP.State != VIPBackup || s.VIP.Impaired:
+		case s.NoIPv6:
+			lacking = append(lacking, r)
+		default:
+			whole = append(whole, r)
+		}
+	}
+	return append(whole, lacking...)
 }

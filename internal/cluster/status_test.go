@@ -30,3 +30,11 @@ func TestVIPHolder(t *testing.T) {
 		}
 	}
 }
+
+func TestHeirsWithoutIPv6ComeLast(t *testing.T) {
+	backup := &VIPStatus{State: VIPBackup}
+	got := VIPHeirs([]NodeReport{{Name: "cp1", Status: &NodeStatus{VIP: backup, NoIPv6: true}}, {Name: "cp2", Status: &NodeStatus{VIP: backup}}}, "cp3")
+	if len(got) != 2 || got[0].Name != "cp2" {
+		t.Errorf("got %+v", got)
+	}
+}

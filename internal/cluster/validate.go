@@ -336,3 +336,39 @@ func (v *validator) span(path string, d, least, most time.Duration) bool {
 	}
 	return true
 }
+
+// span is a range of addresses, both ends included.
+type span struct{ first, last netip.Addr }
+
+// readSpan reads an address, or two with a hyphen; otherwise it says what is wrong.
+func readSpan(text string) (span, string) {
+	from, to, two := strings.Cut(text, "-")
+	read, example := ipv4Addr, "192.0.2.10-192.0.2.19"
+	if isFamily(from, netip.Addr.Is6) {
+		read, example = ipv6Addr, "2001:2::10-2001:2::1f"
+	}
+	first, wrong := read(from)
+	last := first
+	if two && wrong == "" {
+		last, wrong = read(to)
+	}
+	switch {
+	case wrong != "":
+		return span{}, wrong + ", nor a range such as " + example
+	case last.Less(first):
+		return span{}, quote(text) + " ends before it begins"
+	}
+	return span{first, last}, ""
+}
+
+func (s span) contains(a netip.Addr) bool { return s.first.Compare(a) <= 0 && a.Compare(s.last) <= 0 }
+
+func (s span) overlaps(other span) bool { return s.contains(other.first) || other.contains(s.first) }
+
+// appendTo adds the addresses of s to a pool, until that has one more than a pool may.
+func (s span) appendTo(pool []netip.Addr) []netip.Addr {
+	for a := s.first; a.IsValid() && len(pool) <= maxPool && s.contains(a); a = a.Next() {
+		pool = append(pool, a)
+	}
+	return pool
+}

@@ -65,14 +65,15 @@ func balancerPlan(m Machine) loadbalancer.Plan {
 		a, _ := netip.ParseAddr(text) // Validate has seen to it
 		return a
 	}
-	e := m.Spec.Spec.Endpoint
+	e, second := m.Spec.Spec.Endpoint, m.Spec.VIPv6()
 	p := loadbalancer.Plan{
 		// Half as often as by default: HAProxy takes an API server that is slow for want of a processor for dead.
 		Check:   200 * time.Millisecond,
-		Cluster: m.Spec.Metadata.Name, CA: pki(clusterCA), Listen: netip.AddrPortFrom(netip.IPv4Unspecified(), PortAPI),
+		Cluster: m.Spec.Metadata.Name, CA: pki(clusterCA), Listen: loadbalancer.Everywhere(second, PortAPI),
 		Router: loadbalancer.Router{
 			Address: address(e.Address), Interface: m.Link, Name: m.Node.Name, Self: address(m.Node.Address), Alone: true,
 			Yield: VIPYield, ID: uint8(e.VIP.ID), Interval: time.Duration(e.VIP.Interval), //nolint:gosec // of 8 bits
+			Second: second, Multicast: e.VIP.Multicast,
 		},
 	}
 	for _, n := range m.Spec.Servers() {

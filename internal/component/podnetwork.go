@@ -3,6 +3,7 @@ package component
 import (
 	"fmt"
 	"net/netip"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -80,10 +81,14 @@ func serviceAddresses(m Machine) (args []string, files []File) {
 	if m.Spec.ConnectsPods() {
 		health = append(health, fmt.Sprintf("%q", flannelHealth()))
 	}
+	second := ""
+	if six := m.Spec.Spec.Network.IPv6; slices.ContainsFunc(l.Pool(), netip.Addr.Is6) {
+		second = fmt.Sprintf(`, "nodes6": %q, "pods6": %q`, six.Nodes, six.Pods)
+	}
 	const name = "services.json"
-	data := fmt.Appendf(nil, `{"own": %q, "addresses": [%s], "id": %d, "priority": %d, "health": [%s], "api": [%q], "nodes": %q, "pods": %q, "kubeconfig": %q}`+"\n",
+	data := fmt.Appendf(nil, `{"own": %q, "addresses": [%s], "id": %d, "priority": %d, "health": [%s], "api": [%q], "nodes": %q, "pods": %q%s, "kubeconfig": %q}`+"\n",
 		m.Node.Address, strings.Join(addresses, ", "), l.ID, servicePriority(m.Node), strings.Join(health, ", "), EndpointStatus+"/reached",
-		m.Spec.Spec.Network.Nodes, m.Spec.Spec.Network.Pods, etc("flannel.conf"))
+		m.Spec.Spec.Network.Nodes, m.Spec.Spec.Network.Pods, second, etc("flannel.conf"))
 	return []string{"--services", component(name)}, []File{config(name, data)}
 }
 
@@ -125,7 +130,7 @@ func CNI(subnets []netip.Prefix, mtu int, services ...string) []byte {
       "type": "ptp", "mtu": %d, "ipMasq": false,
       "ipam": {"type": "host-local", "ranges": [%s], "routes": [%s]}
     },
-    {"type": "portmap", "snat": true, "backend": "nftables", "conditionsV4": [%q], "capabilities": {"portMappings": true}},
+    {"type": "portmap", "snat": true, "backend": "nftables", %s, "capabilities": {"portMappings": true}},
     {"type": "bandwidth", "capabilities": {"bandwidth": true}},
     {"type": %q}
   ]
@@ -133,10 +138,22 @@ func CNI(subnets []netip.Prefix, mtu int, services ...string) []byte {
 `, mtu, strings.Join(ranges, ", "), strings.Join(routes, ", "), hostPorts(services), PolicyPlugin)
 }
 
-// hostPorts is the condition of nftables for packets that pods with a hostPort may take: they would take those to
+// hostPorts are the conditions of nftables for packets that pods with a hostPort may take: they would take those to
 // every address that is on the machine, so also to its DNS, whose address is link-local, and to Services.
 func hostPorts(services []string) string {
-	return "ip daddr != { " + strings.Join(append([]string{"169.254.0.0/16"}, services...), ", ") + " }"
+	four, six := []string{"169.254.0.0/16"}, []string{}
+	for _, text := range services {
+		if strings.Contains(text, ":") {
+			six = append(six, strings.Replace(text, "-", " - ", 1))
+		} else {
+			four = append(four, text)
+		}
+	}
+	conditions := fmt.Sprintf(`"conditionsV4": ["ip daddr != { %s }"]`, strings.Join(four, ", "))
+	if len(six) > 0 {
+		conditions += fmt.Sprintf(`, "conditionsV6": ["ip6 daddr != { %s }"]`, strings.Join(six, ", "))
+	}
+	return conditions
 }
 
 // PolicyPlugin is the last CNI plugin: a pod waits there until its NetworkPolicies are loaded. It is

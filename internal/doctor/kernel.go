@@ -30,7 +30,7 @@ func LocalTraffic(err error) Check {
 	if err != nil {
 		c.Measured, c.Why = "the kernel refuses the rules", err.Error()
 		return c.found(StateWarning, "of a Service with externalTrafficPolicy Local only pods on the node with its address would get clients",
-			"modprobe -a nft_dup_ipv4 nft_hash    (or use a kernel with CONFIG_NFT_DUP_IPV4 and CONFIG_NFT_HASH)")
+			"modprobe -a nft_dup_ipv4 nft_hash    (or use a kernel with CONFIG_NFT_DUP_IPV4 and CONFIG_NFT_HASH; for addresses of IPv6 nft_dup_ipv6 too)")
 	}
 	return c
 }

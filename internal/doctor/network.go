@@ -29,6 +29,27 @@ func FitsNetwork(n cluster.Network, address string) error {
 	return cmp.Or(w.fits(n), FirstProblem(Backend(n)))
 }
 
+// OwnsNone is nil if none of a cluster's virtual addresses of IPv6 is this machine's own, which cluster.yaml cannot tell. Else
+// it is a *cluster.Problem with ExitRefused.
+func OwnsNone(virtual []netip.Addr) error {
+	for _, a := range virtual {
+		if !a.Is6() {
+			continue
+		}
+		own, err := host.AddressIn(netip.PrefixFrom(a, a.BitLen()), "")
+		if err != nil {
+			return err
+		}
+		if own.IsValid() {
+			return &cluster.Problem{
+				What: a.String() + " is this machine's own", Why: "the cluster's nodes hold it in turns: spec.endpoint.vip.ipv6, or spec.network.loadBalancers",
+				Do: "give the machine another address, then join again", Exit: cluster.ExitRefused,
+			}
+		}
+	}
+	return nil
+}
+
 // Backend tries what the pod network's backend needs of this kernel, if anything.
 func Backend(n cluster.Network) []Check {
 	if n.Backend != cluster.BackendVXLAN {

@@ -46,3 +46,14 @@ func TestWiringFits(t *testing.T) {
 		}
 	}
 }
+
+// TestOwnsNone takes the one address of IPv6 that every machine has.
+func TestOwnsNone(t *testing.T) {
+	others := []netip.Addr{{}, netip.MustParseAddr("192.0.2.1"), netip.MustParseAddr("2001:db8::1")}
+	if err := OwnsNone(others); err != nil {
+		t.Error(err)
+	}
+	if err := OwnsNone(append(others, netip.IPv6Loopback())); err == nil || !strings.Contains(err.Error(), "::1 is this machine's own") {
+		t.Errorf("got %v", err)
+	}
+}

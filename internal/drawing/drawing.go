@@ -71,6 +71,9 @@ func rowsOf(spec *cluster.Spec, nodes []cluster.Node) []row {
 // entrance is how clients reach the API, in a few words.
 func entrance(spec *cluster.Spec) string {
 	e := spec.Spec.Endpoint
+	if e.VIP.IPv6 != "" {
+		e.Address += " and " + e.VIP.IPv6
+	}
 	switch e.Type {
 	case cluster.EndpointVIP:
 		return e.Address + ", a virtual IP of the servers"

@@ -87,6 +87,8 @@ type VIP struct {
 	// Address is the virtual IP; where it is among the addresses that the
 	// balancer listens on, it is so also while another machine holds it.
 	Address string `json:"address"`
+	// IPv6 is a second one, if any, which is where Address is.
+	IPv6 netip.Addr `json:"ipv6,omitzero"`
 	// Own is this machine's address on the same link; Peers are the other servers'.
 	Own   string   `json:"own"`
 	Peers []string `json:"peers,omitempty"`
@@ -95,6 +97,8 @@ type VIP struct {
 	Rank     int              `json:"rank"`
 	ID       int              `json:"id"`
 	Interval cluster.Duration `json:"interval"`
+	// Multicast is as in vrrp.Config.
+	Multicast bool `json:"multicast,omitempty"`
 	// History is the path of the file that remembers when this machine has taken and
 	// given up the address, and why: a ledger.File of cluster.VIPChange. Empty: none.
 	History string `json:"history,omitempty"`
@@ -241,7 +245,7 @@ func (c Config) validateVIP() error {
 // is tells whether address, IP:PORT, is that of the virtual IP; a nil v has none.
 func (v *VIP) is(address string) bool {
 	host, _, err := net.SplitHostPort(address)
-	return v != nil && err == nil && host == v.Address
+	return v != nil && err == nil && (host == v.Address || host == v.IPv6.String())
 }
 
 // router is cfg as the virtual router wants it, but for the interface.
@@ -258,8 +262,11 @@ func (v VIP) router() (vrrp.Config, error) {
 		return vrrp.Config{}, fmt.Errorf("vip.id: %d is not between 1 and 255", v.ID)
 	}
 	cfg := vrrp.Config{
-		VRID: uint8(v.ID), Addresses: []netip.Addr{address}, Source: own,
+		VRID: uint8(v.ID), Addresses: []netip.Addr{address}, Source: own, Multicast: v.Multicast,
 		Priority: vrrp.Spread(v.Rank, len(v.Peers)+1), Interval: time.Duration(v.Interval),
+	}
+	if v.IPv6.IsValid() {
+		cfg.Excluded = []netip.Addr{v.IPv6}
 	}
 	for i, text := range v.Peers {
 		peer, err := netip.ParseAddr(text)
@@ -276,6 +283,9 @@ func (v VIP) validate() error {
 	router, err := v.router()
 	if err != nil {
 		return err
+	}
+	if v.IPv6.Is4() {
+		return fmt.Errorf("vip.ipv6: %s is of IPv4", v.IPv6)
 	}
 	router.Interface = "any"
 	if err := router.Validate(); err != nil {

@@ -195,6 +195,10 @@ func (b *Balancer) listen(ctx context.Context) (fronts []net.Listener, status ne
 			here.Control = host.Anywhere // it is listened on also while another machine has it
 		}
 		ln, err := listen(ctx, here, address)
+		if b.cfg.VIP.is(address) && errors.Is(err, syscall.EAFNOSUPPORT) { // the node must not lose the API for that
+			b.log.WarnContext(ctx, "this kernel has no IPv6", "error", err)
+			continue
+		}
 		if err != nil {
 			return fronts, nil, err
 		}

@@ -21,7 +21,7 @@ import (
 
 // receive has a client of the virtual IP known for as long as it is connected. k may be nil.
 func (k *keeper) receive(client *relay.Conn, from, at netip.AddrPort) (leave func()) {
-	if k == nil || at != k.front {
+	if k == nil || !slices.Contains(k.fronts, at) {
 		return nil
 	}
 	return k.clients.Add(from, reset{client})
@@ -92,35 +92,38 @@ func (k *keeper) theirs(former netip.Addr) *tickle.Others {
 // that these have made here meanwhile. The second time is for those that were made during the first.
 func (k *keeper) tickleOwn(ctx context.Context) {
 	for range 2 {
-		var own tickle.Others
-		own.Remember(k.front.Addr(), k.clients.Now())
-		k.tickle(ctx, &own)
+		k.tickle(ctx, only(k.clients.Now()))
 	}
 }
 
 // closeOwn closes our own connections and returns whose they were.
 func (k *keeper) closeOwn(ctx context.Context) *tickle.Others {
-	var own tickle.Others
 	clients := k.clients.Close()
 	if len(clients) > 0 {
 		k.log.InfoContext(ctx, "the virtual IP is elsewhere, closed the connections with it", "connections", len(clients))
 	}
-	own.Remember(k.front.Addr(), clients)
-	return &own
+	return only(clients)
+}
+
+// only knows of these clients, of no machine in particular.
+func only(clients []netip.AddrPort) *tickle.Others {
+	var some tickle.Others
+	some.Remember(netip.Addr{}, clients)
+	return &some
 }
 
 // tickle has clients notice that the address has moved. An answer that comes to a
 // machine with their connection does them no harm.
 func (k *keeper) tickle(ctx context.Context, clients *tickle.Others) {
-	if !k.front.IsValid() {
-		return
-	}
-	out, err := k.open()
-	if err != nil {
-		k.log.ErrorContext(ctx, "clients of the virtual IP that only listen will not notice that it has moved", "error", err)
-		return
-	}
-	r := tickle.Send(ctx, clients, func(client netip.AddrPort) error { return out.Tickle(k.front, client) })
+	out := k.open()
+	r := tickle.Send(ctx, clients, func(client netip.AddrPort) error {
+		for _, front := range k.fronts {
+			if front.Addr().Is4() == client.Addr().Is4() {
+				return out.Tickle(front, client)
+			}
+		}
+		return fmt.Errorf("this machine has no virtual IP of the family of %s", client)
+	})
 	if err := errors.Join(r.Last, out.Close()); err != nil {
 		k.log.WarnContext(ctx, "not all clients of the virtual IP could be told that it has moved", "failures", r.Failed, "last_error", err)
 	}
@@ -165,7 +168,7 @@ func (k *keeper) expect(r *http.Request) error {
 	if !slices.Contains(k.config().Peers, from.String()) {
 		return fmt.Errorf("%s is no peer of this machine", from)
 	}
-	if k.router() == nil || !k.front.IsValid() {
+	if k.router() == nil || k.fronts == nil {
 		return errNoRouter
 	}
 	return k.moves().Expect(time.Now(), from, k.clients.Now())

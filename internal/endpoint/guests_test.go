@@ -58,17 +58,17 @@ func TestFormerHolderIsBarredBeforeItLeaves(t *testing.T) {
 func TestHeirRemembersWhomOthersServe(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		k := newKeeper(testVIP(), slog.New(slog.DiscardHandler))
-		k.front = netip.MustParseAddrPort("198.18.0.254:6443")
+		k.fronts = []netip.AddrPort{netip.MustParseAddrPort("198.18.0.254:6443")}
 		out := &notes{holder: &pocket{}, sent: map[netip.AddrPort]int{}}
-		k.open = func() (tickler, error) { return out, nil }
+		k.open = func() tickler { return out }
 		a, b, client := netip.MustParseAddr("198.18.0.12"), netip.MustParseAddr("198.18.0.13"), netip.MustParseAddrPort("192.0.2.1:40000")
 		k.others.Remember(a, []netip.AddrPort{client})
 		k.tickle(t.Context(), k.theirs(b))
-		out.expect(t, "the address has come", k.front, false, client)
+		out.expect(t, "the address has come", k.fronts[0], false, client)
 		if k.others.Remember(b, nil); k.others.None(b) {
 			t.Error("packets would be passed on no more")
 		}
 		k.tickle(t.Context(), k.theirs(netip.Addr{}))
-		out.expect(t, "nothing is passed on any more", k.front, false, client)
+		out.expect(t, "nothing is passed on any more", k.fronts[0], false, client)
 	})
 }

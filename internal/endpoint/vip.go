@@ -29,13 +29,13 @@ const reunion = time.Second
 // keeper runs the virtual router of this machine.
 type keeper struct {
 	log     *slog.Logger
-	front   netip.AddrPort  // where the balancer listens at the virtual IP; or not valid
-	clients *tickle.Clients // whom it serves there
-	others  tickle.Others   // whom the peers serve there
-	turned  chan struct{}   // one waits there when the address has come or gone
-	gone    atomic.Bool     // it has, since react looked last
-	parted  chan struct{}   // one waits there when this machine has lost most others
-	open    func() (tickler, error)
+	fronts  []netip.AddrPort // where the balancer listens at the virtual IP, at most one of each family
+	clients *tickle.Clients  // whom it serves there
+	others  tickle.Others    // whom the peers serve there
+	turned  chan struct{}    // one waits there when the address has come or gone
+	gone    atomic.Bool      // it has, since react looked last
+	parted  chan struct{}    // one waits there when this machine has lost most others
+	open    func() tickler
 	history *ledger.File[cluster.VIPChange] // nil: nowhere
 	turns   chan vrrp.Change                // that history does not have yet
 	// shun has new clients led to other machines than that one; nil but in a whole balancer. It must not block.
@@ -65,7 +65,7 @@ type tickler interface {
 func newKeeper(cfg VIP, log *slog.Logger) *keeper {
 	k := &keeper{
 		cfg: cfg, log: log, impaired: true, clients: tickle.NewClients(), turned: make(chan struct{}, 1),
-		open: func() (tickler, error) { return host.OpenTickler() }, turns: make(chan vrrp.Change, 64), parted: make(chan struct{}, 1),
+		open: func() tickler { return host.NewTickler() }, turns: make(chan vrrp.Change, 64), parted: make(chan struct{}, 1),
 	}
 	k.side.Store(new(handover.Side))
 	if cfg.History != "" {
@@ -111,7 +111,7 @@ func (k *keeper) takePart(ctx, serving context.Context) error {
 	if err != nil {
 		return err
 	}
-	side := handover.New(handover.Place{Link: router.Interface, Own: router.Source, Front: k.front}, vrrp.NewHolder(router), k.log)
+	side := handover.New(handover.Place{Link: router.Interface, Own: router.Source, Fronts: k.fronts}, vrrp.NewHolder(router), k.log)
 	runner, err := vrrp.New(router, wire, side, k.note, k.repeaters.For(router))
 	if err != nil {
 		return errors.Join(err, wire.Close())
@@ -213,7 +213,7 @@ func (k *keeper) write(c vrrp.Change) {
 // watch is called before run, with what listens at the virtual IP.
 func (k *keeper) watch(ln net.Listener) {
 	if tcp, ok := ln.Addr().(*net.TCPAddr); ok {
-		k.front = tcp.AddrPort()
+		k.fronts = append(k.fronts, tcp.AddrPort())
 	}
 }
 

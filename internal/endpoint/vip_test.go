@@ -46,6 +46,7 @@ func TestVIPValidate(t *testing.T) {
 		"own is no address": {func(v *VIP) { v.Own = "cp1" }, "vip.own"},
 		"a peer is none":    {func(v *VIP) { v.Peers[1] = "cp3" }, "vip.peers[1]"},
 		"itself as a peer":  {func(v *VIP) { v.Peers[1] = v.Own }, "this machine itself"},
+		"two of IPv4":       {func(v *VIP) { v.IPv6 = netip.MustParseAddr("198.18.0.253") }, "vip.ipv6"},
 		"no id":             {func(v *VIP) { v.ID = 0 }, "vip.id: 0"},
 		"too high an id":    {func(v *VIP) { v.ID = 256 }, "vip.id: 256"},
 		"an odd interval":   {func(v *VIP) { v.Interval = cluster.Duration(15 * time.Millisecond) }, "interval"},
@@ -245,7 +246,7 @@ func (s stub) Close() error {
 func TestClientsWhenTheAddressTurns(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		k := newKeeper(testVIP(), slog.New(slog.DiscardHandler))
-		k.front = netip.MustParseAddrPort("198.18.0.254:6443")
+		k.fronts = []netip.AddrPort{netip.MustParseAddrPort("198.18.0.254:6443")}
 		router, err := k.config().router()
 		if err != nil {
 			t.Fatal(err)
@@ -256,7 +257,7 @@ func TestClientsWhenTheAddressTurns(t *testing.T) {
 			t.Fatal(err)
 		}
 		out := &notes{holder: holder, sent: map[netip.AddrPort]int{}}
-		k.open = func() (tickler, error) { return out, nil }
+		k.open = func() tickler { return out }
 		own := stub{holder, make(chan bool, 1)}
 		theirs, mine := netip.MustParseAddrPort("192.0.2.1:40000"), netip.MustParseAddrPort("192.0.2.2:40000")
 		k.others.Remember(router.Peers[0], []netip.AddrPort{theirs})
@@ -273,7 +274,7 @@ func TestClientsWhenTheAddressTurns(t *testing.T) {
 		k.clients.Add(mine, own)
 		<-time.After(3 * time.Second)
 		synctest.Wait()
-		out.expect(t, "the address has come", k.front, true, theirs)
+		out.expect(t, "the address has come", k.fronts[0], true, theirs)
 		if len(own.closed) != 0 {
 			t.Error("the holder closes its own connections")
 		}
@@ -289,7 +290,7 @@ func TestClientsWhenTheAddressTurns(t *testing.T) {
 		}
 		<-time.After(2 * time.Second)
 		synctest.Wait()
-		out.expect(t, "the address has gone", k.front, false, mine)
+		out.expect(t, "the address has gone", k.fronts[0], false, mine)
 		cancel()
 		all.Wait()
 	})
@@ -299,9 +300,9 @@ func TestClientsWhenTheAddressTurns(t *testing.T) {
 func TestClientsOfAMinorityLookAgain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		k := newKeeper(testVIP(), slog.New(slog.DiscardHandler))
-		k.front = netip.MustParseAddrPort("198.18.0.254:6443")
+		k.fronts = []netip.AddrPort{netip.MustParseAddrPort("198.18.0.254:6443")}
 		out := &notes{holder: &pocket{}, sent: map[netip.AddrPort]int{}}
-		k.open = func() (tickler, error) { return out, nil }
+		k.open = func() tickler { return out }
 		go k.react(t.Context())
 		go k.follow(t.Context(), func() (bool, reach) { return true, reachFew })
 		<-time.After(300 * time.Millisecond)
@@ -309,7 +310,7 @@ func TestClientsOfAMinorityLookAgain(t *testing.T) {
 		k.clients.Add(late, stub{out.holder, make(chan bool, 1)})
 		<-time.After(time.Minute)
 		synctest.Wait()
-		out.expect(t, "the others are lost", k.front, false, late)
+		out.expect(t, "the others are lost", k.fronts[0], false, late)
 	})
 }
 
@@ -469,8 +470,8 @@ func TestGuests(t *testing.T) {
 	known := func() int { return len(k.clients.Wait(t.Context(), 0).Clients) }
 
 	first, second, elsewhere := connect(front), connect(front), connect(other)
-	if k.front.String() != front.Addr().String() || known() != 2 {
-		t.Errorf("%d are known at %s", known(), k.front)
+	if k.fronts[0].String() != front.Addr().String() || known() != 2 {
+		t.Errorf("%d are known at %s", known(), k.fronts[0])
 	}
 	closeAll(first.conn)
 	eventually(t, "one has left", func() bool { return known() == 1 })

@@ -80,7 +80,7 @@ func (s site) balancerPlan(n cluster.Node) loadbalancer.Plan {
 	p := loadbalancer.Plan{
 		Cluster: s.Metadata.Name, Listen: loadbalancer.Everywhere(address(s.Host), s.Port),
 		Router: loadbalancer.Router{
-			Address: address(s.Host), Interface: anyInterface, Name: n.Name, Self: address(n.Address), Alone: true,
+			Address: address(s.Host), Interface: anyInterface, Name: n.Name, Self: address(n.Address), Alone: true, Multicast: vip.Multicast,
 			ID: uint8(vip.ID), Interval: time.Duration(vip.Interval), //nolint:gosec // of 8 bits
 		},
 	}

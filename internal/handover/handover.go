@@ -39,9 +39,18 @@ const (
 
 // Place is where the address is on this machine.
 type Place struct {
-	Link  string         // to the neighbours
-	Own   netip.Addr     // the machine's own address there
-	Front netip.AddrPort // the address that moves, and the port of its connections
+	Link string     // to the neighbours
+	Own  netip.Addr // the machine's own address there, of IPv4
+	// Fronts are the address that moves, with the port of its connections: at most one of each family.
+	Fronts []netip.AddrPort
+}
+
+// each does something with the address of each family.
+func (p Place) each(do func(netip.Addr) error) (err error) {
+	for _, front := range p.Fronts {
+		err = errors.Join(err, do(front.Addr()))
+	}
+	return err
 }
 
 // Holder puts the address on this machine, as vrrp.Holder does.
@@ -217,7 +226,7 @@ func (s *Side) offers() bool {
 func (s *Side) stay() {
 	s.silence.Lock()
 	defer s.silence.Unlock()
-	err := s.route(s.place.Front.Addr(), s.place.Own)
+	err := s.place.each(func(a netip.Addr) error { return s.route(a, s.place.Own) })
 	if err == nil {
 		err = s.tell(formerRules(s.place))
 	}
@@ -312,7 +321,7 @@ func (s *Side) isStale() bool {
 
 // unstay removes the route first: until then nobody must find the address here.
 func (s *Side) unstay() error {
-	return errors.Join(s.unroute(s.place.Front.Addr()), s.tell(withoutFormer()))
+	return errors.Join(s.place.each(s.unroute), s.tell(withoutFormer()))
 }
 
 func (s *Side) endPassing(now time.Time, done bool) bool {

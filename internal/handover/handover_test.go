@@ -15,7 +15,7 @@ import (
 )
 
 var (
-	here   = Place{Link: "eth0", Own: netip.MustParseAddr("10.0.0.1"), Front: netip.MustParseAddrPort("10.0.0.9:6443")}
+	here   = Place{Link: "eth0", Own: netip.MustParseAddr("10.0.0.1"), Fronts: []netip.AddrPort{netip.MustParseAddrPort("10.0.0.9:6443")}}
 	former = netip.MustParseAddr("10.0.0.2")
 	mac    = net.HardwareAddr{2, 0, 0, 0, 0, 2}
 	start  = time.Unix(1_000_000, 0)
@@ -310,27 +310,21 @@ func TestCloseCleans(t *testing.T) {
 
 // TestHeirRules: what each rule is about, for both families.
 func TestHeirRules(t *testing.T) {
-	six := Place{Link: "eth0", Own: netip.MustParseAddr("fd00::1"), Front: netip.MustParseAddrPort("[fd00::9]:6443")}
-	clients := []netip.AddrPort{netip.MustParseAddrPort("10.0.0.7:40000"), netip.MustParseAddrPort("10.0.0.8:40001")}
-	for _, tc := range []struct {
-		rules string
-		want  []string
-	}{
-		{heirRules(here, former, mac, clients), []string{
-			"elements = { 10.0.0.7 . 40000, 10.0.0.8 . 40001 }", "type ipv4_addr . inet_service",
-			"ip daddr 10.0.0.9 tcp dport 6443 tcp flags & (syn | ack) == syn update @own { ip saddr . tcp sport } accept",
-			"ip daddr 10.0.0.9 tcp dport 6443 ether saddr != 02:00:00:00:00:02 fwd ip to 10.0.0.2 device \"eth0\"",
-		}},
-		{heirRules(six, netip.MustParseAddr("fd00::2"), mac, nil), []string{
-			"type ipv6_addr . inet_service",
-			"ip6 daddr fd00::9 tcp dport 6443 ip6 saddr . tcp sport @own update @own { ip6 saddr . tcp sport } accept",
-			"fwd ip6 to fd00::2 device \"eth0\"",
-		}},
+	both := here
+	both.Fronts = []netip.AddrPort{here.Fronts[0], netip.MustParseAddrPort("[fd00::9]:6443")}
+	rules := heirRules(both, former, mac, []netip.AddrPort{
+		netip.MustParseAddrPort("10.0.0.7:40000"), netip.MustParseAddrPort("[fd00::7]:40002"), netip.MustParseAddrPort("10.0.0.8:40001"),
+	})
+	for _, want := range []string{
+		"elements = { 10.0.0.7 . 40000, 10.0.0.8 . 40001 }", "type ipv4_addr . inet_service",
+		"ip daddr 10.0.0.9 tcp dport 6443 tcp flags & (syn | ack) == syn update @own-ip { ip saddr . tcp sport } accept",
+		"ip daddr 10.0.0.9 tcp dport 6443 ether saddr != 02:00:00:00:00:02 fwd ip to 10.0.0.2 device \"eth0\"",
+		"elements = { fd00::7 . 40002 }", "type ipv6_addr . inet_service",
+		"ip6 daddr fd00::9 tcp dport 6443 ip6 saddr . tcp sport @own-ip6 update @own-ip6 { ip6 saddr . tcp sport } accept",
+		"ether daddr set 02:00:00:00:00:02 fwd to \"eth0\"",
 	} {
-		for _, want := range tc.want {
-			if !strings.Contains(tc.rules, want) {
-				t.Errorf("no %q in\n%s", want, tc.rules)
-			}
+		if !strings.Contains(rules, want) {
+			t.Errorf("no %q in\n%s", want, rules)
 		}
 	}
 	if strings.Contains(heirRules(here, former, mac, nil), "elements") {

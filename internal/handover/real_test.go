@@ -5,6 +5,7 @@ package handover
 import (
 	"bufio"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -28,30 +29,39 @@ func TestMain(m *testing.M) {
 }
 
 // onLink is the Holder of a machine of the test.
-type onLink struct{ address netip.Addr }
+type onLink struct{ Place }
 
-func (h onLink) Take() error   { return host.AddAddress(testnet.Link, h.address) }
-func (h onLink) GiveUp() error { return host.RemoveAddress(testnet.Link, h.address) }
-func (h onLink) Announce() error {
-	return host.AnnounceAddresses(testnet.Link, []netip.Addr{h.address})
+func (h onLink) Take() error {
+	return h.each(func(a netip.Addr) error { return host.AddAddress(h.Link, a) })
 }
 
-// side echoes at the address that moves, and does what it is told to, a word a line.
-// Its arguments are the machine's own address, and that one.
+func (h onLink) GiveUp() error {
+	return h.each(func(a netip.Addr) error { return host.RemoveAddress(h.Link, a) })
+}
+
+func (h onLink) Announce() error {
+	return h.each(func(a netip.Addr) error { return host.AnnounceAddresses(h.Link, []netip.Addr{a}) })
+}
+
+const front4, front6 = "10.78.0.100:6443", "[fd78::100]:6443"
+
+// side echoes at one of the addresses that move, and does what it is told to, a word a line.
+// Its arguments are the machine's own address, that one, and whose heir it may be.
 func side(args []string) error {
-	place := Place{Link: testnet.Link, Own: netip.MustParseAddr(args[0]), Front: netip.MustParseAddrPort(args[1])}
-	s := New(place, onLink{place.Front.Addr()}, slog.New(slog.NewTextHandler(os.Stderr, nil)))
+	place := Place{Link: testnet.Link, Own: netip.MustParseAddr(args[0]), Fronts: []netip.AddrPort{netip.MustParseAddrPort(front4), netip.MustParseAddrPort(front6)}}
+	s := New(place, onLink{place}, slog.New(slog.NewTextHandler(os.Stderr, nil)))
 	ln, err := (&net.ListenConfig{Control: host.Anywhere}).Listen(context.Background(), "tcp", args[1])
 	if err != nil {
 		return err
 	}
 	go func() { _ = testnet.Echo(ln) }() // for as long as the process lasts
 	orders := map[string]func() error{
-		"take":  func() error { return errors.Join(s.Take(), s.Announce()) },
-		"stay":  func() error { s.Offer(); return s.GiveUp() },
-		"bar":   func() error { s.Bar(); return nil },
-		"unbar": func() error { s.Unbar(); return nil },
-		"leave": func() error { s.Leave(); s.Tick(time.Now(), false); return nil },
+		"take":   func() error { return errors.Join(s.Take(), s.Announce()) },
+		"expect": func() error { return s.Expect(time.Now(), netip.MustParseAddr(args[2]), nil) },
+		"stay":   func() error { s.Offer(); return s.GiveUp() },
+		"bar":    func() error { s.Bar(); return nil },
+		"unbar":  func() error { s.Unbar(); return nil },
+		"leave":  func() error { s.Leave(); s.Tick(time.Now(), false); return nil },
 	}
 	for in := bufio.NewScanner(os.Stdin); in.Scan(); {
 		if err := orders[in.Text()](); err != nil {
@@ -78,39 +88,53 @@ func client(args []string) error {
 
 // move is two machines, just after the address has gone from one to the other in order.
 type move struct {
-	t      *testing.T
-	front  string
-	former *testnet.Machine
-	side   *testnet.Child // of former
+	t          *testing.T
+	front      string
+	sw         *testnet.Switch
+	former     *testnet.Machine
+	side, heir *testnet.Child // of former, and of the other one
+	guest      *testnet.Child // a client on a third machine, from before the move
 }
 
-// inBothFamilies runs a test after a move of each.
+// inBothFamilies runs a test after a move, with clients of each.
 func inBothFamilies(t *testing.T, test func(move)) {
 	t.Helper()
-	for name, f := range map[string]struct{ network, bits, front string }{
-		"IPv4": {"10.78.0.", "/24", "10.78.0.100:6443"},
-		"IPv6": {"fd78::", "/64", "[fd78::100]:6443"},
-	} {
+	for name, front := range map[string]string{"IPv4": front4, "IPv6": front6} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			sw := testnet.New(t)
-			begin := func(number string) (*testnet.Machine, *testnet.Child) {
-				machine := sw.Machine("to-"+number, f.network+number+f.bits)
-				child := testnet.Talk(t, machine.Role("side", f.network+number, f.front))
-				if child.Next(patience) == "" {
-					t.Fatal("it does not listen")
-				}
-				return machine, child
-			}
-			m := move{t: t, front: f.front}
-			m.former, m.side = begin("1")
-			_, heir := begin("2")
+			m := move{t: t, front: front, sw: testnet.New(t)}
+			m.former, m.side = m.begin("1", "3")
+			_, m.heir = m.begin("2", "1")
 			m.say(m.side, "take", "done")
-			m.say(m.side, "stay", "done")
-			m.say(heir, "take", "done")
+			m.guest = testnet.Talk(t, m.machine("9").Role("client", front))
+			m.say(m.guest, "hello", "hello")
+			m.pass(m.side, m.heir)
 			test(m)
 		})
 	}
+}
+
+func (m move) machine(number string) *testnet.Machine {
+	return m.sw.Machine("to-"+number, "10.78.0."+number+"/24", "fd78::"+number+"/64")
+}
+
+// begin starts the side of a machine that may be the heir of another. It knows those that were there before, and they know it.
+func (m move) begin(number, heirOf string) (*testnet.Machine, *testnet.Child) {
+	m.t.Helper()
+	machine := m.machine(number)
+	machine.Run("bash", "-c", "for n in 1 2; do echo > /dev/udp/10.78.0.$n/9; done")
+	child := testnet.Talk(m.t, machine.Role("side", "10.78.0."+number, m.front, "10.78.0."+heirOf))
+	if child.Next(patience) == "" {
+		m.t.Fatal("it does not listen")
+	}
+	return machine, child
+}
+
+func (m move) pass(from, to *testnet.Child) {
+	m.t.Helper()
+	m.say(to, "expect", "done")
+	m.say(from, "stay", "done")
+	m.say(to, "take", "done")
 }
 
 func (m move) say(to *testnet.Child, word, want string) {
@@ -135,9 +159,9 @@ func (m move) knock() *testnet.Child {
 	return child
 }
 
-// served tells whether the former holder is the server of a connection.
+// served tells whether the former holder is the server of a connection that has begun there.
 func (m move) served() bool {
-	return m.former.Run("ss", "-Htn", "state", "established", "sport", "=", ":6443") != ""
+	return m.former.Run("ss", "-Htn", "state", "established", "sport = :6443 and ( dst 10.78.0.1 or dst [fd78::1] )") != ""
 }
 
 // TestRealConnectionBegunAsTheAddressGoes at the former holder is made with the heir; and nothing is left.
@@ -178,5 +202,33 @@ func TestRealConnectionThatOutlastsTheAddress(t *testing.T) {
 		m.say(local, "still", "still")
 		m.say(m.side, "leave", "done")
 		m.say(local, "anybody", "reset")
+	})
+}
+
+// TestRealConnectionFollowsTwoMoves: each heir passes its packets on, while a new one is the last heir's. When the address
+// has gone round to where nobody knows the connection, its packets do not go round for ever.
+func TestRealConnectionFollowsTwoMoves(t *testing.T) {
+	inBothFamilies(t, func(m move) {
+		m.say(m.guest, "once", "once")
+		machine, third := m.begin("3", "2")
+		m.pass(m.heir, third)
+		m.say(m.guest, "twice", "twice")
+		m.say(testnet.Talk(m.t, m.machine("8").Role("client", m.front)), "new", "new")
+		if machine.Run("ss", "-Htn", "state", "established") == "" {
+			m.t.Error("the holder does not serve a new client")
+		}
+
+		m.pass(third, m.side)
+		fmt.Fprintln(m.guest.In, "lost")
+		m.guest.Next(300 * time.Millisecond) // an answer or none, as it happens
+		var link []struct {
+			Stats64 struct{ Rx struct{ Packets int } }
+		}
+		if err := json.Unmarshal([]byte(machine.Run("ip", "-json", "-stats", "link", "show", testnet.Link)), &link); err != nil {
+			m.t.Fatal(err)
+		}
+		if got := link[0].Stats64.Rx.Packets; got == 0 || got > 1000 {
+			m.t.Errorf("a machine of the circle has got %d packets", got)
+		}
 	})
 }

@@ -95,10 +95,12 @@ func RemoveAddress(link string, address netip.Addr) error {
 // AddLocalRoute has this machine take packets for address, and answer from it, without
 // having it on a link; there already is no error. Connections that begin here come from
 // source, the machine's own, and so outlast the route: from an address that has gone
-// they could send nothing, and would hear of no end.
+// they could send nothing, and would hear of no end. With IPv6 the kernel sees to that, and source is not used.
 func AddLocalRoute(address, source netip.Addr) error {
 	route := localRoute(address)
-	route.Src = source.AsSlice()
+	if address.Is4() {
+		route.Src = source.AsSlice()
+	}
 	// Behind the kernel's own route, which is there while a link has the address.
 	if err := netlink.RouteAppend(route); err != nil && !errors.Is(err, unix.EEXIST) {
 		return fmt.Errorf("cannot add a local route for %s: %w", address, err)
@@ -253,32 +255,42 @@ func ListenOn(ctx context.Context, network, address, link string) (net.PacketCon
 
 // Tickler sends bare TCP segments in the name of connections whose socket was on
 // another machine. It may be used by one goroutine at a time; Close it.
-type Tickler struct{ fd int }
+type Tickler struct {
+	sockets map[int]int // by family; each is opened when it is needed, which takes the rights of root
+}
 
-// OpenTickler needs the rights of root.
-func OpenTickler() (*Tickler, error) {
+// NewTickler has opened nothing yet.
+func NewTickler() *Tickler { return &Tickler{sockets: map[int]int{}} }
+
+func (t *Tickler) socket(family int) (int, error) {
+	if fd, open := t.sockets[family]; open {
+		return fd, nil
+	}
 	// Packets wait for the neighbour's hardware address in this room.
 	const room = 16 << 20
-	fd, err := unix.Socket(unix.AF_INET, unix.SOCK_RAW|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, unix.IPPROTO_RAW)
+	fd, err := unix.Socket(family, unix.SOCK_RAW|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, unix.IPPROTO_RAW)
 	if err != nil {
-		return nil, fmt.Errorf("cannot open a raw socket: %w", err)
+		return 0, fmt.Errorf("cannot open a raw socket: %w", err)
 	}
-	if err := unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_SNDBUFFORCE, room); err != nil {
-		return nil, errors.Join(fmt.Errorf("cannot give a raw socket room: %w", err), unix.Close(fd))
-	}
-	return &Tickler{fd}, nil
+	t.sockets[family] = fd
+	return fd, unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_SNDBUFFORCE, room)
 }
 
 // Tickle makes the machine of to show where its connection with from has got to:
 // an acknowledgement of nothing, which is out of every window but by chance, must
 // be answered with one that has the right numbers (RFC 9293 section 3.10.7.4).
 // Where from has no such connection, its machine answers that with a reset, which
-// to accepts. A connection that is in order is not harmed. Both are of IPv4. It
+// to accepts. A connection that is in order is not harmed. Both are of one family. It
 // does not block: an error may be that there is no room at the moment.
 func (t *Tickler) Tickle(from, to netip.AddrPort) error {
-	packet, err := tickle(from, to)
-	if err == nil {
-		err = unix.Sendto(t.fd, packet, 0, &unix.SockaddrInet4{Addr: to.Addr().Unmap().As4()})
+	family, at := unix.AF_INET6, unix.Sockaddr(&unix.SockaddrInet6{Addr: to.Addr().As16()})
+	if a := to.Addr().Unmap(); a.Is4() {
+		family, at = unix.AF_INET, &unix.SockaddrInet4{Addr: a.As4()}
+	}
+	packet, wrong := tickle(from, to)
+	fd, err := t.socket(family)
+	if err = cmp.Or(wrong, err); err == nil {
+		err = unix.Sendto(fd, packet, 0, at)
 	}
 	if err != nil {
 		return fmt.Errorf("cannot tickle %s: %w", to, err)
@@ -287,15 +299,20 @@ func (t *Tickler) Tickle(from, to netip.AddrPort) error {
 }
 
 // Close is called once.
-func (t *Tickler) Close() error { return unix.Close(t.fd) }
+func (t *Tickler) Close() (err error) {
+	for _, fd := range t.sockets {
+		err = errors.Join(err, unix.Close(fd))
+	}
+	return err
+}
 
-// tickle is the segment with its header of IPv4 (RFC 791), of which the kernel
+// tickle is the segment with its header of IPv6 (RFC 8200), or of IPv4 (RFC 791), of which the kernel
 // fills in identification, length and checksum.
 func tickle(from, to netip.AddrPort) ([]byte, error) {
 	const headerWords, acknowledge, window, hops = 5, 0x10, 1024, 64
 	from, to = netip.AddrPortFrom(from.Addr().Unmap(), from.Port()), netip.AddrPortFrom(to.Addr().Unmap(), to.Port())
-	if !from.Addr().Is4() || !to.Addr().Is4() {
-		return nil, fmt.Errorf("%s or %s is not of IPv4", from, to)
+	if !from.IsValid() || from.Addr().BitLen() != to.Addr().BitLen() {
+		return nil, fmt.Errorf("%s and %s are not of one family", from, to)
 	}
 	segment := make([]byte, 4*headerWords) // sequence and acknowledgement are 0
 	binary.BigEndian.PutUint16(segment, from.Port())
@@ -306,6 +323,9 @@ func tickle(from, to netip.AddrPort) ([]byte, error) {
 	pseudo := slices.Concat(ends, []byte{0, unix.IPPROTO_TCP, 0, byte(len(segment))})
 	binary.BigEndian.PutUint16(segment[16:], internetSum(pseudo, segment))
 	header := []byte{4<<4 | headerWords, 0, 0, 0, 0, 0, 0x40, 0, hops, unix.IPPROTO_TCP, 0, 0} // not to be cut in pieces
+	if to.Addr().Is6() {
+		header = []byte{6 << 4, 0, 0, 0, 0, byte(len(segment)), unix.IPPROTO_TCP, hops}
+	}
 	return slices.Concat(header, ends, segment), nil
 }
 

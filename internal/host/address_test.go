@@ -116,7 +116,7 @@ func TestTickle(t *testing.T) {
 		}
 	}
 	if _, err := tickle(from, netip.MustParseAddrPort("[fd77::1]:51234")); err == nil {
-		t.Error("a client of IPv6 is tickled")
+		t.Error("a client of another family is tickled")
 	}
 }
 

@@ -149,6 +149,12 @@ func netOf(p netip.Prefix) *net.IPNet {
 // Addresses lists the IPv4 addresses of this network namespace by which others
 // may reach it, in their order, whether their links are up or not.
 func Addresses() ([]netip.Addr, error) {
+	all, err := AllAddresses()
+	return slices.DeleteFunc(all, netip.Addr.Is6), err
+}
+
+// AllAddresses is Addresses of both families.
+func AllAddresses() ([]netip.Addr, error) {
 	list, err := net.InterfaceAddrs()
 	if err != nil {
 		return nil, fmt.Errorf("cannot list this machine's addresses: %w", err)
@@ -159,7 +165,7 @@ func Addresses() ([]netip.Addr, error) {
 		if err != nil {
 			continue
 		}
-		if a := prefix.Addr().Unmap(); a.Is4() && a.IsGlobalUnicast() {
+		if a := prefix.Addr().Unmap(); a.IsGlobalUnicast() {
 			all = append(all, a)
 		}
 	}

@@ -160,7 +160,7 @@ func makeSwitch(l *Lab) error {
 	}
 	addresses := []netip.Prefix{netip.PrefixFrom(network.Masked().Addr().Next(), network.Bits())}
 	if second := l.secondNetwork(); second.IsValid() {
-		addresses = append(addresses, twin(second, addresses[0].Addr()))
+		addresses = append(addresses, cluster.Twin(second, addresses[0].Addr()))
 	}
 	if err := host.MakeSwitch(l.Spec.Spec.Network.MTU, addresses...); err != nil {
 		return err

@@ -20,6 +20,7 @@ import (
 	"time"
 
 	"kuorum/internal/agent"
+	"kuorum/internal/cluster"
 	"kuorum/internal/component"
 	"kuorum/internal/host"
 	"kuorum/internal/supervise"
@@ -111,7 +112,7 @@ func build(plan blueprint) error {
 		return err
 	}
 	if plan.IPv6.IsValid() {
-		if err := host.ConfigureMachine(twin(plan.IPv6, plan.Address.Addr()), twin(plan.IPv6, plan.Gateway).Addr()); err != nil {
+		if err := host.ConfigureMachine(cluster.Twin(plan.IPv6, plan.Address.Addr()), cluster.Twin(plan.IPv6, plan.Gateway).Addr()); err != nil {
 			return err
 		}
 	}

@@ -330,11 +330,3 @@ func (l *Lab) secondNetwork() netip.Prefix {
 	network, _ := netip.ParsePrefix(l.Spec.Spec.Network.IPv6.Nodes) // Validate has seen to it
 	return network
 }
-
-// twin is the address in a network of IPv6 that goes with one of IPv4: it ends with that, such as 2001:2::c612:b with
-// 198.18.0.11.
-func twin(network netip.Prefix, address netip.Addr) netip.Prefix {
-	bytes, last := network.Addr().As16(), address.As4()
-	copy(bytes[12:], last[:])
-	return netip.PrefixFrom(netip.AddrFrom16(bytes), network.Bits())
-}

@@ -470,11 +470,14 @@ func TestReportsHaveFaults(t *testing.T) {
 	cut := fault.Order{Kind: fault.Cut}
 	over := fault.Fault{ID: "f1", Order: cut, Resolved: fault.Target{Left: []string{"cp3"}}, End: time.Now()}
 	lasts := fault.Fault{ID: "f2", Order: cut, Resolved: fault.Target{Left: []string{"cp1"}, Right: []string{"cp2"}}}
+	stop := func(id, machine string) fault.Fault {
+		return fault.Fault{ID: id, Order: fault.Order{Kind: fault.Stop}, Resolved: fault.Target{Left: []string{machine}}}
+	}
 	var got [][]cluster.LabFault
-	for _, r := range s.Reports(over, lasts) {
+	for _, r := range s.Reports(over, lasts, stop("f3", "cp1"), stop("f4", "cp3")) {
 		got = append(got, r.Faults)
 	}
-	if diff := cmp.Diff([][]cluster.LabFault{nil, {{ID: "f2", What: "cut of cp1|cp2"}}, nil}, got); diff != "" {
+	if diff := cmp.Diff([][]cluster.LabFault{{{ID: "f3", What: "stop of cp1"}}, {{ID: "f2", What: "cut of cp1|cp2"}}, nil}, got); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)
 	}
 }

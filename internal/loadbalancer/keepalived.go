@@ -48,10 +48,7 @@ global_defs {
     priority %[6]d
     # A machine that was silent for three of these has lost the address.
     advert_int %[7]s
-%[8]s    virtual_ipaddress {
-        %[9]s
-    }
-    track_script {
+%[8]s%[9]s    track_script {
         %[13]s
     }
 %[11]s}
@@ -66,14 +63,13 @@ const (
 
 func keepalived(p Plan) []byte {
 	r := p.Router
-	address := fmt.Sprintf("%s/%d", r.Address, r.Address.BitLen())
 	var yield, track string
 	if r.Yield != "" {
 		yield, track = fmt.Sprintf(yieldFile, r.Yield), "    track_file {\n        elsewhere\n    }\n"
 	}
 	name, check, fall := r.health()
 	return fmt.Appendf(nil, keepalivedFile, r.Name, p.Cluster, check, r.Interface, r.ID, r.priority(),
-		seconds(r.Interval), r.unicast(), address, yield, track, fall, name)
+		seconds(r.Interval), r.peers(), r.addresses(), yield, track, fall, name)
 }
 
 const yieldFile = `# While this says anything but 0 the address is left to others: by it the agent
@@ -102,8 +98,22 @@ func (r Router) health() (name, check string, fall int) {
 // priority is what this machine advertises.
 func (r Router) priority() int { return firstPriority - priorityStep*r.rank() }
 
-// unicast names the peers. Without any keepalived takes unicast words for multicast.
-func (r Router) unicast() string {
+// addresses are the blocks that say what is held.
+func (r Router) addresses() string {
+	const block = "    %s {\n        %s/%d%s\n    }\n"
+	text := fmt.Sprintf(block, "virtual_ipaddress", r.Address, r.Address.BitLen(), "")
+	if !r.Second.IsValid() {
+		return text
+	}
+	return text + "    # An advertisement has one family. The machine's own connections do not come from here.\n" +
+		fmt.Sprintf(block, "virtual_ipaddress_excluded", r.Second, r.Second.BitLen(), " preferred_lft 0")
+}
+
+// peers says who is spoken to. Without any keepalived takes unicast words for multicast.
+func (r Router) peers() string {
+	if r.Multicast {
+		return fmt.Sprintf("    # By multicast: anybody on the link is heard.\n    mcast_src_ip %s\n    track_src_ip\n", r.Self)
+	}
 	if len(r.Peers) == 0 {
 		return ""
 	}

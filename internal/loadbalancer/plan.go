@@ -114,6 +114,8 @@ type Server struct {
 type Router struct {
 	// Address is the virtual IP, of the family of Self and Peers and none of them.
 	Address netip.Addr
+	// Second is one of IPv6, if any, that is held with it and not advertised.
+	Second netip.Addr
 	// Interface is where it is put, and where the others are heard.
 	Interface string
 	// Name and Self are this machine's.
@@ -122,6 +124,8 @@ type Router struct {
 	// Peers are the other machines. There must be one unless this machine is Alone.
 	Peers []netip.Addr
 	Alone bool
+	// Multicast has keepalived speak to the whole link, and listen to anybody there.
+	Multicast bool
 	// ID is the VRID, 1..255, which no other virtual router of the network has.
 	ID uint8
 	// Interval between advertisements, in steps of 10 ms up to 40.95 s.

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"net/http"
 	"net/netip"
 	"os"
 	"slices"
@@ -266,4 +267,25 @@ func setYield(path string, orders int) error {
 		return fmt.Errorf("cannot tell keepalived whether the address may be here: %w", err)
 	}
 	return nil
+}
+
+// healthPatience is for HAProxy's own word, on the loopback.
+const healthPatience = 300 * time.Millisecond
+
+// ReachesAPI is nil when this machine's HAProxy reaches an API server. It blocks for 300 ms at most.
+func ReachesAPI(ctx context.Context) error {
+	limited, cancel := context.WithTimeout(ctx, healthPatience)
+	defer cancel()
+	req, err := http.NewRequestWithContext(limited, http.MethodGet, HealthURL, nil)
+	if err != nil {
+		return err
+	}
+	resp, err := (&http.Client{Transport: &http.Transport{DisableKeepAlives: true}}).Do(req)
+	if err != nil {
+		return err
+	}
+	if resp.StatusCode != http.StatusOK {
+		err = errors.New("it answers " + resp.Status)
+	}
+	return errors.Join(err, resp.Body.Close())
 }

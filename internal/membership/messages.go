@@ -1,6 +1,7 @@
 package membership
 
 import (
+	"net/netip"
 	"net/url"
 	"strconv"
 	"time"
@@ -62,6 +63,8 @@ type Plan struct {
 	Endpoints []string `json:"endpoints,omitempty"`
 	// Network is the cluster's, which a machine that is to run pods must fit.
 	Network cluster.Network `json:"network"`
+	// VIPv6 is the second virtual IP, if any, which must not be the machine's own.
+	VIPv6 netip.Addr `json:"vipv6,omitzero"`
 	// Replaces tells that a node of this name is a member already, does not
 	// answer, and will be replaced.
 	Replaces bool `json:"replaces"`

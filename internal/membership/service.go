@@ -67,7 +67,7 @@ func (s *Service) Check(ctx context.Context, r Request) (Plan, error) {
 	}
 	plan := Plan{Cluster: spec.Metadata.Name, Servers: established(spec.Servers(), joins, r.Name), Replaces: replaces}
 	plan.Endpoints = spec.Spec.Etcd.External.Endpoints
-	plan.Network = spec.Spec.Network
+	plan.Network, plan.VIPv6 = spec.Spec.Network, spec.VIPv6()
 	if spec.EtcdApart() {
 		plan.Etcd = established(spec.EtcdNodes(), joins, r.Name)
 	}

@@ -266,7 +266,7 @@ func (a *Agent) Run(ctx context.Context) error {
 			logs = append(logs, filepath.Join(component.LogDir, c.Name+".log"))
 		}
 	}
-	background(group, inner, a.watchPlace, func(ctx context.Context) { supervise.RotateLogs(ctx, a.options.Log, logs...) })
+	background(group, inner, a.watchPlace, a.keepVIPv6, func(ctx context.Context) { supervise.RotateLogs(ctx, a.options.Log, logs...) })
 	if a.place.astray {
 		a.options.Log.Warn("the node's address is not on this machine: it waits to be told where it is",
 			"address", a.machine.Node.Address, "has", a.place.addresses, "command", "kuorum node address")

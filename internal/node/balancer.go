@@ -22,6 +22,7 @@ import (
 	"kuorum/internal/ledger"
 	"kuorum/internal/loadbalancer"
 	"kuorum/internal/membership"
+	"kuorum/internal/pause"
 	"kuorum/internal/pki"
 )
 
@@ -38,7 +39,7 @@ func watchVIP(options Options, m component.Machine) (*loadbalancer.Watch, error)
 		return nil, nil //nolint:nilnil // there is none, and that is no error
 	}
 	w := &loadbalancer.Watch{
-		Router: component.Router(m), Here: hasAddress, Reaches: reachesAPI,
+		Router: component.Router(m), Here: hasAddress, Reaches: loadbalancer.ReachesAPI,
 		Book: ledger.New[cluster.VIPChange](component.VIPHistory, rememberedVIP), Log: options.Log,
 	}
 	return w, w.Settle()
@@ -47,27 +48,6 @@ func watchVIP(options Options, m component.Machine) (*loadbalancer.Watch, error)
 func hasAddress(address netip.Addr) (bool, error) {
 	have, err := host.Addresses()
 	return slices.Contains(have, address), err
-}
-
-// healthPatience is for HAProxy's own word, on the loopback.
-const healthPatience = 300 * time.Millisecond
-
-// reachesAPI is nil when this machine's HAProxy reaches an API server.
-func reachesAPI(ctx context.Context) error {
-	limited, cancel := context.WithTimeout(ctx, healthPatience)
-	defer cancel()
-	req, err := http.NewRequestWithContext(limited, http.MethodGet, loadbalancer.HealthURL, nil)
-	if err != nil {
-		return err
-	}
-	resp, err := (&http.Client{Transport: &http.Transport{DisableKeepAlives: true}}).Do(req)
-	if err != nil {
-		return err
-	}
-	if resp.StatusCode != http.StatusOK {
-		err = errors.New("it answers " + resp.Status)
-	}
-	return errors.Join(err, resp.Body.Close())
 }
 
 const (
@@ -91,7 +71,7 @@ func (a *Agent) moveAddress(r *http.Request, in lease.Order) (lease.Moved, error
 		a.vip.Expect(h)
 		return lease.Moved{}, nil
 	case h.From:
-		return lease.Moved{Leader: in.To}, a.passAddress(r.Context(), h, in)
+		return lease.Moved{Leader: in.To}, a.passAddress(r.Context(), in)
 	}
 	return lease.Moved{}, a.standBack(r.Context(), h, in.To)
 }
@@ -235,7 +215,11 @@ func (a *Agent) handover(in lease.Order) (loadbalancer.Handover, error) {
 
 // passAddress has the address leave this balancer, and all others but one, until that
 // one has it.
-func (a *Agent) passAddress(ctx context.Context, h loadbalancer.Handover, in lease.Order) error {
+func (a *Agent) passAddress(ctx context.Context, in lease.Order) error {
+	h, err := a.handover(in)
+	if err != nil {
+		return err
+	}
 	if s := a.vip.Status(ctx); s.State != cluster.VIPActive {
 		return &cluster.Problem{What: "the virtual IP is not at " + a.machine.Node.Name, Do: "kuorum leader", Exit: cluster.ExitRefused}
 	}
@@ -243,7 +227,7 @@ func (a *Agent) passAddress(ctx context.Context, h loadbalancer.Handover, in lea
 	defer cancel()
 	in.From = a.machine.Node.Name
 	a.announce(limited, in)
-	err := a.vip.Leave(limited, h, func(ctx context.Context) error { return a.awaitAddressAt(ctx, in.To) })
+	err = a.vip.Leave(limited, h, func(ctx context.Context) error { return a.awaitAddressAt(ctx, in.To) })
 	if err != nil {
 		return &cluster.Problem{
 			What: in.To + " has not taken the virtual IP", Err: err, Why: fmt.Sprintf("it had %v", leavePatience),
@@ -251,6 +235,23 @@ func (a *Agent) passAddress(ctx context.Context, h loadbalancer.Handover, in lea
 		}
 	}
 	return nil
+}
+
+// keepVIPv6 hands the virtual IPs over whenever this machine has them and no IPv6, and another has that. Its router
+// is not impaired for it: where all lose IPv6 at once the first address must fare as before (ADR 0073).
+func (a *Agent) keepVIPv6(ctx context.Context) {
+	const rest = 10 * time.Second // after a try: one that fails may have cost clients something
+	first, _ := netip.ParseAddr(a.machine.Spec.Spec.Endpoint.Address)
+	for a.machine.Spec.HoldsVIPv6(a.machine.Node.Name) && pause.For(ctx, lookForAddress) {
+		if !a.noIPv6.Load() {
+			continue
+		}
+		if here, _ := hasAddress(first); here {
+			unfit := func(r cluster.NodeReport) bool { return r.Status == nil || !r.Status.Ready || r.Status.NoIPv6 }
+			a.passVIP(ctx, balancerControl, slices.DeleteFunc(a.agents.Reports(ctx, a.spec.Load().VIPHolders()), unfit))
+			pause.For(ctx, rest)
+		}
+	}
 }
 
 // announce tells the other balancers of a handover. One that does not answer may be

@@ -277,6 +277,9 @@ const preparePatience = 2 * time.Second
 // ExitUsage for what is no server, ExitRefused if the balancer does not, ExitNoQuorum
 // if it does not answer.
 func (a *Agent) moveVIP(ctx context.Context, balancer endpoint.Control, to string) error {
+	if a.vip != nil { // here keepalived has it
+		return a.passAddress(ctx, lease.Order{Program: lease.VIP, To: to})
+	}
 	heir, ok := a.spec.Load().Node(to)
 	if !ok || heir.Role != cluster.RoleServer {
 		return &cluster.Problem{What: fmt.Sprintf("%q is no server", to), Exit: cluster.ExitUsage}
@@ -320,13 +323,10 @@ func (a *Agent) yieldVIP(ctx context.Context) {
 	a.passVIP(ctx, balancerControl, a.agents.Reports(ctx, spec.Servers()))
 }
 
-// passVIP hands the virtual IP over to the first other server that can have it and
+// passVIP hands the virtual IP over to the first other node that can have it and
 // takes it.
-func (a *Agent) passVIP(ctx context.Context, balancer endpoint.Control, servers []cluster.NodeReport) {
-	for _, r := range servers {
-		if r.Name == a.machine.Node.Name || r.Status == nil || r.Status.Stopping || r.Status.VIP == nil || r.Status.VIP.State != cluster.VIPBackup || r.Status.VIP.Impaired {
-			continue
-		}
+func (a *Agent) passVIP(ctx context.Context, balancer endpoint.Control, nodes []cluster.NodeReport) {
+	for _, r := range cluster.VIPHeirs(nodes, a.machine.Node.Name) {
 		err := a.moveVIP(ctx, balancer, r.Name)
 		if err == nil {
 			a.options.Log.Info("the virtual IP was handed over", "to", r.Name)

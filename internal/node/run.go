@@ -208,7 +208,7 @@ func (a *Agent) dropAddresses() {
 	spec := a.spec.Load()
 	all := spec.Spec.Network.LoadBalancers.Pool()
 	if vip, err := netip.ParseAddr(spec.Spec.Endpoint.Address); err == nil && len(spec.VIPHolders()) > 0 { // else it is somebody else's
-		all = append(all, vip)
+		all = append(all, vip, spec.VIPv6())
 	}
 	if err := host.DropAddresses(all); err != nil {
 		a.options.Log.Warn("this machine may answer for addresses of the cluster until it starts again", "error", err)
@@ -306,10 +306,10 @@ func (p place) same(other place) bool {
 	return p.astray == other.astray && slices.Equal(p.addresses, other.addresses)
 }
 
-// secondAddress is this machine's own in the nodes' network of IPv6. It is empty where the cluster has none, and while
+// secondAddress is this machine's own in the nodes' network of IPv6. It is empty where the node needs none, and while
 // the machine has none.
 func secondAddress(spec *cluster.Spec, n cluster.Node) (string, error) {
-	if !n.Role.RunsPods() || !spec.Spec.Network.DualStack() {
+	if !spec.NeedsIPv6(n) {
 		return "", nil
 	}
 	network, err := netip.ParsePrefix(spec.Spec.Network.IPv6.Nodes)
@@ -341,7 +341,7 @@ func (a *Agent) watchPlace(ctx context.Context) {
 		}
 		now := findPlace(a.machine.Spec, a.machine.Node.Address, have)
 		second, err := secondAddress(a.machine.Spec, a.machine.Node)
-		a.noIPv6.Store(err == nil && second == "" && a.machine.Node.Role.RunsPods() && a.machine.Spec.Spec.Network.DualStack())
+		a.noIPv6.Store(err == nil && second == "" && a.machine.Spec.NeedsIPv6(a.machine.Node))
 		link := linkOf(a.machine.Node)
 		switch {
 		case err == nil && second != "" && second != a.machine.IPv6:

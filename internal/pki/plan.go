@@ -154,6 +154,9 @@ func (p *plan) nameAPIServer(spec *cluster.Spec, addresses map[string]netip.Addr
 		p.apiNames = append(p.apiNames, n.Name)
 		p.apiIPs = append(p.apiIPs, addresses[n.Name])
 	}
+	if second := spec.VIPv6(); second.IsValid() {
+		p.apiIPs = append(p.apiIPs, second)
+	}
 	if host := spec.EndpointHost(); host != "" {
 		if a, err := netip.ParseAddr(host); err == nil {
 			p.apiIPs = append(p.apiIPs, a)

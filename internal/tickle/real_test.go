@@ -19,7 +19,7 @@ import (
 	"kuorum/internal/testnet"
 )
 
-const virtual = "10.78.0.100"
+const virtual, virtual6 = "10.78.0.100", "fd78::100"
 
 func TestMain(m *testing.M) {
 	os.Exit(testnet.Main(m, map[string]testnet.Role{"serve": serve, "watch": watch, "take": take, "send": send}))
@@ -27,7 +27,7 @@ func TestMain(m *testing.M) {
 
 // serve echoes what clients say, at an address that may be elsewhere.
 func serve(args []string) error {
-	ln, err := (&net.ListenConfig{Control: host.Anywhere}).Listen(context.Background(), "tcp4", args[0])
+	ln, err := (&net.ListenConfig{Control: host.Anywhere}).Listen(context.Background(), "tcp", args[0])
 	if err != nil {
 		return err
 	}
@@ -37,7 +37,7 @@ func serve(args []string) error {
 // watch is a client that says what it is told to, and prints what it hears and
 // how the connection ended.
 func watch(args []string) error {
-	conn, err := net.Dial("tcp4", args[0])
+	conn, err := net.Dial("tcp", args[0])
 	if err != nil {
 		return err
 	}
@@ -59,8 +59,8 @@ func watch(args []string) error {
 
 // take makes this machine the holder of the address.
 func take([]string) error {
-	address := netip.MustParseAddr(virtual)
-	return errors.Join(host.AddAddress(testnet.Link, address), host.AnnounceAddresses(testnet.Link, []netip.Addr{address}))
+	both := []netip.Addr{netip.MustParseAddr(virtual), netip.MustParseAddr(virtual6)}
+	return errors.Join(host.AddAddress(testnet.Link, both[0]), host.AddAddress(testnet.Link, both[1]), host.AnnounceAddresses(testnet.Link, both))
 }
 
 // send resets clients of an address and port: that first, then they.
@@ -71,10 +71,7 @@ func send(args []string) error {
 		clients = append(clients, netip.MustParseAddrPort(text))
 	}
 	others.Remember(netip.Addr{}, clients)
-	out, err := host.OpenTickler()
-	if err != nil {
-		return err
-	}
+	out := host.NewTickler()
 	from := netip.MustParseAddrPort(args[0])
 	fmt.Println("sends")
 	r := Send(context.Background(), &others, func(to netip.AddrPort) error { return out.Tickle(from, to) })
@@ -95,7 +92,7 @@ func newSite(t *testing.T) *site {
 	s := &site{t: t, at: map[string]*testnet.Machine{}}
 	sw := testnet.New(t)
 	for i, name := range []string{"a", "b", "client"} {
-		s.at[name] = sw.Machine("to-"+name, fmt.Sprintf("10.78.0.%d/24", i+1))
+		s.at[name] = sw.Machine("to-"+name, fmt.Sprintf("10.78.0.%d/24", i+1), fmt.Sprintf("fd78::%d/64", i+1))
 	}
 	s.run("a", "take")
 	return s
@@ -140,19 +137,25 @@ func TestRealSilentClients(t *testing.T) {
 		strict  bool // the new holder drops what its connection tracking finds wrong
 		yields  bool // the former holder gives the address up, and sends
 		within  bool // the clients are on the new holder
+		six     bool
 	}{
-		"frozen holder":                  {frozen: true, listens: true},
-		"frozen holder, nobody listens":  {frozen: true},
-		"holder cut off":                 {listens: true},
-		"holder cut off, nobody listens": {},
-		"firewall":                       {frozen: true, listens: true, strict: true},
-		"former holder yields":           {frozen: true, listens: true, yields: true},
-		"clients on the new holder":      {frozen: true, listens: true, within: true},
+		"frozen holder":                   {frozen: true, listens: true},
+		"frozen holder, nobody listens":   {frozen: true},
+		"holder cut off":                  {listens: true},
+		"holder cut off, nobody listens":  {},
+		"firewall":                        {frozen: true, listens: true, strict: true},
+		"former holder yields":            {frozen: true, listens: true, yields: true},
+		"clients on the new holder":       {frozen: true, listens: true, within: true},
+		"IPv6, frozen holder":             {six: true, frozen: true, listens: true},
+		"IPv6, holder cut off":            {six: true, listens: true},
+		"IPv6, former holder yields":      {six: true, frozen: true, listens: true, yields: true},
+		"IPv6, clients on the new holder": {six: true, frozen: true, listens: true, within: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			s := newSite(t)
-			address := virtual + ":6443"
+			ip := map[bool]string{false: virtual, true: virtual6}[tt.six]
+			address := net.JoinHostPort(ip, "6443")
 			former := s.start("a", "serve", address)
 			if tt.listens {
 				s.start("b", "serve", address)
@@ -162,6 +165,7 @@ func TestRealSilentClients(t *testing.T) {
 			at := "client"
 			if tt.within {
 				at = "b"
+				s.start("client", "watch", address).says("hello") // who asks for the address later is answered by a frozen machine too
 			}
 			for range 3 {
 				c := s.start(at, "watch", address)
@@ -186,7 +190,7 @@ func TestRealSilentClients(t *testing.T) {
 			by := "b"
 			if tt.yields {
 				by = "a"
-				s.at["a"].Run("ip", "address", "del", virtual+"/32", "dev", testnet.Link)
+				s.at["a"].Run("ip", "address", "flush", "to", ip, "dev", testnet.Link)
 			}
 			sender := s.start(by, "send", order...)
 			if sender.first != "sends" {

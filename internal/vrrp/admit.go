@@ -34,15 +34,15 @@ type Packet struct {
 // say so (RFC 9568 section 7.1). An empty Drop means that it is.
 func (c Config) admit(p Packet) (Advertisement, Drop) {
 	from, to := p.From.WithZone(""), p.To.WithZone("")
-	listed := slices.Contains(c.Peers, from) || c.Multicast && len(c.Peers) == 0
+	addressed := c.Multicast && to == c.group() || !c.Anybody && to == c.Source
 	switch {
 	case from == c.Source:
 		return Advertisement{}, dropOwn
-	case !listed:
+	case !c.isPeer(from):
 		return Advertisement{}, DropStranger
 	case p.TTL != ttl:
 		return Advertisement{}, DropTTL
-	case c.Multicast && to != c.group(), !c.Multicast && to != c.Source:
+	case !addressed:
 		return Advertisement{}, DropDestination
 	}
 	ad, err := Parse(p.Data, from, to)

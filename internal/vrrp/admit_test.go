@@ -16,7 +16,7 @@ func newConfig() Config {
 
 func TestAdmit(t *testing.T) {
 	group := netip.MustParseAddr("224.0.0.18")
-	anybody := func(c *Config) { c.Multicast, c.Peers = true, nil }
+	anybody := func(c *Config) { c.Multicast, c.Anybody, c.Peers = true, true, nil }
 	multicast := func(c *Config) { c.Multicast = true }
 	for name, c := range map[string]struct {
 		set      func(*Config)
@@ -26,23 +26,25 @@ func TestAdmit(t *testing.T) {
 		spoil    func([]byte)
 		want     Drop
 	}{
-		"a peer's":                        {from: addr(2)},
-		"a stranger's":                    {from: addr(9), want: DropStranger},
-		"one's own":                       {from: addr(1), want: dropOwn},
-		"one that was routed":             {from: addr(2), ttl: 254, want: DropTTL},
-		"one to somebody else":            {from: addr(2), to: addr(8), want: DropDestination},
-		"one to the group":                {from: addr(2), to: group, want: DropDestination},
-		"one to the virtual address":      {from: addr(2), to: addr(100), want: DropDestination},
-		"damaged":                         {from: addr(2), spoil: func(b []byte) { b[2]++ }, want: DropChecksum},
-		"of version 2":                    {from: addr(2), spoil: func(b []byte) { b[0] = 0x21 }, want: DropMalformed},
-		"of another router":               {from: addr(2), change: func(a *Advertisement) { a.VRID = 8 }, want: DropVRID},
-		"with another address":            {from: addr(2), change: func(a *Advertisement) { a.Addresses = addrs("10.0.0.101") }, want: DropAddresses},
-		"with an address more":            {from: addr(2), change: func(a *Advertisement) { a.Addresses = addrs("10.0.0.100", "10.0.0.101") }, want: DropAddresses},
-		"anybody's to the group":          {set: anybody, from: addr(9), to: group},
-		"a peer's to the group":           {set: multicast, from: addr(2), to: group},
-		"a stranger's to the group":       {set: multicast, from: addr(9), to: group, want: DropStranger},
-		"unicast where all is multicast":  {set: multicast, from: addr(2), want: DropDestination},
-		"anybody's where nobody is known": {set: func(c *Config) { c.Peers = nil }, from: addr(2), want: DropStranger},
+		"a peer's":                          {from: addr(2)},
+		"a stranger's":                      {from: addr(9), want: DropStranger},
+		"one's own":                         {from: addr(1), want: dropOwn},
+		"one that was routed":               {from: addr(2), ttl: 254, want: DropTTL},
+		"one to somebody else":              {from: addr(2), to: addr(8), want: DropDestination},
+		"one to the group":                  {from: addr(2), to: group, want: DropDestination},
+		"one to the virtual address":        {from: addr(2), to: addr(100), want: DropDestination},
+		"damaged":                           {from: addr(2), spoil: func(b []byte) { b[2]++ }, want: DropChecksum},
+		"of version 2":                      {from: addr(2), spoil: func(b []byte) { b[0] = 0x21 }, want: DropMalformed},
+		"of another router":                 {from: addr(2), change: func(a *Advertisement) { a.VRID = 8 }, want: DropVRID},
+		"with another address":              {from: addr(2), change: func(a *Advertisement) { a.Addresses = addrs("10.0.0.101") }, want: DropAddresses},
+		"with an address more":              {from: addr(2), change: func(a *Advertisement) { a.Addresses = addrs("10.0.0.100", "10.0.0.101") }, want: DropAddresses},
+		"anybody's to the group":            {set: anybody, from: addr(9), to: group},
+		"a peer's to the group":             {set: multicast, from: addr(2), to: group},
+		"a stranger's to the group":         {set: multicast, from: addr(9), to: group, want: DropStranger},
+		"unicast where all is multicast":    {set: anybody, from: addr(2), want: DropDestination},
+		"a peer's to this one alone":        {set: multicast, from: addr(2)},
+		"to the group of one that is alone": {set: func(c *Config) { c.Multicast, c.Peers = true, nil }, from: addr(2), to: group, want: DropStranger},
+		"anybody's where nobody is known":   {set: func(c *Config) { c.Peers = nil }, from: addr(2), want: DropStranger},
 	} {
 		cfg := newConfig()
 		if c.set != nil {

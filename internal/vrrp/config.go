@@ -24,19 +24,22 @@ type Config struct {
 	// Addresses are what the virtual router keeps: 1..20 of one family, the same
 	// at every peer.
 	Addresses []netip.Addr
+	// Excluded are held with Addresses and not advertised, as keepalived's virtual_ipaddress_excluded: so they may be
+	// of the other family. Where that is switched off the router does without them.
+	Excluded []netip.Addr
 	// Source is the machine's own address on Interface, of the same family:
 	// advertisements come from it, and of two routers with one priority the
 	// greater wins. RFC 9568 wants a link-local one for IPv6; any will do where
 	// all peers know it.
 	Source netip.Addr
-	// Peers are the other routers' Source. In unicast they are all that is sent to and listened
-	// to, and without any this router is alone. In multicast they limit whom it
-	// listens to; none means anybody on the link.
+	// Peers are the other routers' Source. They are all that is listened to, and without any this router is alone.
 	Peers []netip.Addr
-	// Multicast sends to 224.0.0.18 or ff02::12, as RFC 9568 has it. It is said
-	// and not guessed from Peers: a cluster of one server has no peers yet, and
-	// must not talk to strangers for that.
+	// Multicast sends what is for all to 224.0.0.18 or ff02::12, as RFC 9568 has it. What is for one of Peers
+	// goes there by unicast all the same.
 	Multicast bool
+	// Anybody on the link is a peer, and all goes by Multicast. It is said and not guessed from Peers: a cluster
+	// of one server has no peers yet, and must not listen to strangers for that.
+	Anybody bool
 	// Priority is MinPriority..MaxPriority, the greatest wins; see Spread.
 	Priority uint8
 	// Interval is 10 ms to 40.95 s in steps of 10 ms; 0 means DefaultInterval.
@@ -87,12 +90,16 @@ func (c Config) Validate() error {
 	check(c.Priority >= MinPriority && c.Priority <= MaxPriority, "the priority is %d: it is %d to %d", c.Priority, MinPriority, MaxPriority)
 	check(c.Interval >= Centisecond && c.Interval <= maxInterval && c.Interval%Centisecond == 0,
 		"the interval is %v: it is 10ms to %v, in steps of 10ms", c.Interval, maxInterval)
+	check(!c.Anybody || c.Multicast, "routers that are not named can be reached by multicast only")
 	seen := map[netip.Addr]bool{}
 	for _, a := range c.Addresses {
 		check(usable(a) && a.Zone() == "" && a.Is4() == c.Source.Is4(), "the address %q cannot be kept by %q: it is not an address of that family", a, c.Source)
 		check(a != c.Source, "the address %s is this machine's own", a)
 		check(!seen[a], "the address %s is given twice", a)
 		seen[a] = true
+	}
+	for _, a := range c.Excluded {
+		check(usable(a) && a.Zone() == "" && a != c.Source && !seen[a], "the address %q cannot be held beside the others", a)
 	}
 	wrong = append(wrong, c.wrongPeers(c.Peers)...)
 	if len(wrong) == 0 {
@@ -130,3 +137,6 @@ func (c Config) group() netip.Addr {
 	}
 	return netip.MustParseAddr("ff02::12")
 }
+
+// isPeer tells whether the router at that address is listened to.
+func (c Config) isPeer(a netip.Addr) bool { return c.Anybody || slices.Contains(c.Peers, a) }

@@ -75,7 +75,7 @@ func (r *Runner) SetPeers(peers []netip.Addr, priority uint8) error {
 
 // Move hands the addresses over to a peer, and returns when that one is active
 // and they are no longer here, or within two intervals when it has not become so; they are never nowhere.
-// In multicast all hear that they are on offer, and the peer with the greatest
+// With Anybody all hear that they are on offer, and the peer with the greatest
 // priority gets them: an error says who that was if it is another one. With
 // Preempt a peer with a lower priority soon loses them again. If ctx ends
 // earlier, the hand-over goes on.
@@ -88,7 +88,7 @@ func (r *Runner) Move(ctx context.Context, to netip.Addr) error {
 	done := make(chan outcome, 1)
 	known := true
 	r.command(func(now time.Time) []action {
-		if known = slices.Contains(r.cfg.Peers, to) || r.cfg.Multicast && len(r.cfg.Peers) == 0; !known {
+		if known = r.cfg.isPeer(to); !known {
 			return nil
 		}
 		return r.router.resign(now, to, func(by netip.Addr, err error) { done <- outcome{by, err} })
@@ -133,7 +133,7 @@ func (r *router) setPriority(at time.Time, base uint8, impaired bool) []action {
 	return actions
 }
 
-// resign hands the addresses over to a peer, or in multicast to whoever of
+// resign hands the addresses over to a peer, or with Anybody to whoever of
 // those that hear it has the greatest priority. done is called when that one
 // is active, with its address, or when nobody took them in two intervals. Till
 // then they stay here, and nothing is sent that would hold the peer back; other

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"sync/atomic"
+	"syscall"
 
 	"kuorum/internal/host"
 )
@@ -59,12 +60,13 @@ type machine struct {
 	link      string
 	source    netip.Addr
 	addresses []netip.Addr
+	excluded  []netip.Addr
 }
 
 // NewHolder is the Holder of this machine: netlink, and raw packets to the
 // neighbours. It needs the rights of root.
 func NewHolder(cfg Config) Holder {
-	return machine{cfg.Interface, cfg.Source, slices.Clone(cfg.Addresses)}
+	return machine{cfg.Interface, cfg.Source, slices.Clone(cfg.Addresses), slices.Clone(cfg.Excluded)}
 }
 
 // Take implements Holder, and may fail with errMoved. A machine that has lost its own
@@ -88,7 +90,15 @@ func (m machine) Take() error {
 	if lost != nil {
 		return lost
 	}
-	return m.each(host.AddAddress)
+	return errors.Join(m.each(m.addresses, host.AddAddress), m.each(m.excluded, addUnlessOff))
+}
+
+// addUnlessOff does nothing where the link, or the kernel, has the address's family switched off.
+func addUnlessOff(link string, a netip.Addr) error {
+	if err := host.AddAddress(link, a); !errors.Is(err, syscall.EACCES) && !errors.Is(err, syscall.EOPNOTSUPP) {
+		return err
+	}
+	return nil
 }
 
 // has tells whether the addresses are here.
@@ -100,14 +110,16 @@ func (m machine) has(link *net.Interface) bool {
 }
 
 // GiveUp implements Holder.
-func (m machine) GiveUp() error { return m.each(host.RemoveAddress) }
+func (m machine) GiveUp() error { return m.each(m.all(), host.RemoveAddress) }
 
 // Announce implements Holder.
-func (m machine) Announce() error { return host.AnnounceAddresses(m.link, m.addresses) }
+func (m machine) Announce() error { return host.AnnounceAddresses(m.link, m.all()) }
 
-func (m machine) each(do func(string, netip.Addr) error) error {
+func (m machine) all() []netip.Addr { return slices.Concat(m.addresses, m.excluded) }
+
+func (m machine) each(addresses []netip.Addr, do func(string, netip.Addr) error) error {
 	var errs []error
-	for _, a := range m.addresses {
+	for _, a := range addresses {
 		errs = append(errs, do(m.link, a))
 	}
 	return errors.Join(errs...)

@@ -166,7 +166,7 @@ func TestRealMulticastOfAnother(t *testing.T) {
 	a := s.router(0, s.config(0, 200, 0))
 	another := func(i int, priority uint8) *process {
 		cfg := s.config(i, priority, i)
-		cfg.VRID, cfg.Multicast, cfg.Addresses = cfg.VRID+1, true, []netip.Addr{s.virtual().Next()}
+		cfg.VRID, cfg.Multicast, cfg.Anybody, cfg.Addresses = cfg.VRID+1, true, true, []netip.Addr{s.virtual().Next()}
 		return s.router(i, cfg)
 	}
 	s.awaitActive(another(1, 200))
@@ -286,6 +286,7 @@ type variant struct {
 	name      string
 	six       bool
 	multicast bool
+	anybody   bool
 	local     bool // advertise from link-local addresses
 }
 
@@ -294,15 +295,16 @@ type variant struct {
 func TestRealKeepalived(t *testing.T) {
 	for _, v := range []variant{
 		{name: "IPv4 unicast"},
-		{name: "IPv4 multicast", multicast: true},
+		{name: "IPv4 multicast", multicast: true, anybody: true},
+		{name: "IPv4 multicast among peers", multicast: true},
 		{name: "IPv6 unicast", six: true},
-		{name: "IPv6 multicast", six: true, multicast: true, local: true},
+		{name: "IPv6 multicast", six: true, multicast: true, anybody: true, local: true},
 	} {
 		t.Run(v.name, func(t *testing.T) {
 			t.Parallel()
 			s := newSite(t, 2, v.six)
 			cfg := s.config(0, 150, 0, 1)
-			cfg.Multicast = v.multicast
+			cfg.Multicast, cfg.Anybody = v.multicast, v.anybody
 			if v.local {
 				cfg.Source, cfg.Peers = netip.MustParseAddr("fe80::77:1"), nil
 			}
@@ -350,6 +352,9 @@ func (s *site) beside(v variant, ours *process, cfg Config) {
 	theirs.kill()
 	s.await(0, "ours again")
 
+	if v.multicast && !v.anybody {
+		return // an offer to one peer goes by unicast, which keepalived does not hear then (ADR 0073)
+	}
 	// A move; theirs has the lower priority and would not pre-empt.
 	s.keepalived(v, 120)
 	s.settle(ours)

@@ -61,7 +61,7 @@ const (
 type action struct {
 	do       act
 	priority uint8
-	to       netip.Addr // the zero address: all peers, as always in multicast
+	to       netip.Addr // the zero address: all peers, as always with Anybody
 	change   Change
 	tell     func()
 }
@@ -71,14 +71,14 @@ type action struct {
 // done. Whoever runs it calls timer when due has come, and never two methods
 // at once.
 type router struct {
-	source    netip.Addr    // this router
-	interval  time.Duration // Advertisement_Interval
-	preempt   bool
-	multicast bool
-	base      uint8 // priority while healthy
-	impaired  bool
-	side      Side
-	peers     int // as far as is known
+	source   netip.Addr    // this router
+	interval time.Duration // Advertisement_Interval
+	preempt  bool
+	anybody  bool  // see Config
+	base     uint8 // priority while healthy
+	impaired bool
+	side     Side
+	peers    int // as far as is known
 
 	state State
 	due   time.Time // of timer; zero in initialize
@@ -160,8 +160,8 @@ func (r *router) wait(at time.Time, why Change) []action {
 // cluster that was so: a machine whose disk is as it was then would take the addresses from the others, and be of no use with them.
 const lonely = 30 * time.Second
 
-// alone tells whether this router knows of no other. In multicast there may be any.
-func (r *router) alone() bool { return !r.multicast && r.peers == 0 }
+// alone tells whether this router knows of no other. With Anybody there may be any.
+func (r *router) alone() bool { return !r.anybody && r.peers == 0 }
 
 // watch sets the timer of a backup.
 func (r *router) watch() {
@@ -332,7 +332,7 @@ func (r *router) contend(at time.Time, from netip.Addr, ad Advertisement) []acti
 		return nil // what is sent now could make the one yield to whom this router then yields itself
 	case ad.Priority == 0:
 		return r.send(at, r.own())
-	case r.move != nil && (r.multicast || from == r.move.to):
+	case r.move != nil && (r.anybody || from == r.move.to):
 		yield.Reason, higher = "handed over", false
 	case r.listening:
 		yield.Reason = "was stopped for a while, another took over"
@@ -357,10 +357,10 @@ func (r *router) contend(at time.Time, from netip.Addr, ad Advertisement) []acti
 
 // lastWord is for the router of that priority to which this one yields. It may not know of this one yet, and has to:
 // neighbours that were told here must be told again where the addresses are. Healthy backups, who hear
-// it too in multicast, must not take it for an impaired router that is active.
+// it too with Anybody, must not take it for an impaired router that is active.
 func (r *router) lastWord(to netip.Addr, priority uint8) []action {
 	switch {
-	case !r.multicast || !r.impaired || priority <= band:
+	case !r.anybody || !r.impaired || priority <= band:
 		return []action{{do: actSend, priority: r.own(), to: to}}
 	case priority > MinPriority:
 		return []action{{do: actSend, priority: MinPriority, to: to}}

@@ -159,7 +159,7 @@ func TestRules(t *testing.T) {
 		"lets others have what it cannot take":   {newActive(), nil, []event{func(r *router) []action { return r.failed(moment(0), Backup, errNotTaken) }}, "give up, backup, resign", Backup, holdOff + 3*interval + skew},
 		"hears nothing before it has started":    {&router{state: Initialize}, nil, []event{hear(0, 9, ad(200))}, "", Initialize, 0},
 		"has no timer before it has started":     {&router{state: Initialize}, nil, []event{timer(time.Hour)}, "", Initialize, 0},
-		"a move's advertisement of 0 is no take": {newActive(), func(r *router) { r.multicast, r.move = true, &move{} }, []event{hear(interval/2, 9, ad(0))}, "send", Active, interval/2 + interval},
+		"a move's advertisement of 0 is no take": {newActive(), func(r *router) { r.anybody, r.move = true, &move{} }, []event{hear(interval/2, 9, ad(0))}, "send", Active, interval/2 + interval},
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := c.router
@@ -284,8 +284,8 @@ func TestSpread(t *testing.T) {
 func TestImpairedRouterThatYieldsIsHeard(t *testing.T) {
 	now := moment(reannounce)
 	loser, winner, third := newActive(), newActive(), newRouter()
-	loser.multicast, loser.impaired, loser.sent = true, true, now
-	winner.multicast, winner.source, winner.sent = true, addr(9), now
+	loser.anybody, loser.impaired, loser.sent = true, true, now
+	winner.anybody, winner.source, winner.sent = true, addr(9), now
 	var reply []action
 	for _, a := range loser.hear(now, winner.source, ad(winner.own())) {
 		if a.do == actSend {

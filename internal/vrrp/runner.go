@@ -80,7 +80,7 @@ func New(cfg Config, wire Wire, holder Holder, observe func(Change), second Repe
 		status: Status{Dropped: map[Drop]uint64{}},
 		router: &router{
 			source: cfg.Source, interval: cfg.Interval, preempt: cfg.Preempt,
-			multicast: cfg.Multicast, peers: len(cfg.Peers), base: cfg.Priority, state: Initialize,
+			anybody: cfg.Anybody, peers: len(cfg.Peers), base: cfg.Priority, state: Initialize,
 		},
 	}, nil
 }
@@ -252,10 +252,10 @@ func (r *Runner) send(a action) {
 	}
 	targets := r.cfg.Peers
 	switch {
-	case r.cfg.Multicast: // where nobody listens to anything else
-		targets = []netip.Addr{r.cfg.group()}
-	case a.to.IsValid():
+	case a.to.IsValid() && !r.cfg.Anybody:
 		targets = []netip.Addr{a.to}
+	case r.cfg.Multicast:
+		targets = []netip.Addr{r.cfg.group()}
 	}
 	var sent []Sent
 	ad := Advertisement{VRID: r.cfg.VRID, Priority: a.priority, Interval: r.cfg.Interval, Addresses: r.cfg.Addresses}

@@ -164,8 +164,15 @@ func TestMoves(t *testing.T) {
 	})
 	bubble(t, 3, func(c *Config) { c.Multicast = true }, func(p *party) {
 		p.after(time.Second, 0)
+		if err := p.runners[0].Move(p.t.Context(), addr(3)); err != nil {
+			t.Errorf("in multicast to the lowest of its peers: %v", err)
+		}
+		p.after(time.Second, 2)
+	})
+	bubble(t, 3, func(c *Config) { c.Multicast, c.Anybody = true, true }, func(p *party) {
+		p.after(time.Second, 0)
 		if err := p.runners[0].Move(p.t.Context(), addr(3)); err == nil || !strings.Contains(err.Error(), "10.0.0.2 took them") {
-			t.Errorf("in multicast the greatest priority wins: %v", err)
+			t.Errorf("among anybody the greatest priority wins: %v", err)
 		}
 		p.after(time.Second, 1)
 		if err := p.runners[1].Move(p.t.Context(), addr(1)); err != nil {

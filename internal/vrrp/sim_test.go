@@ -46,12 +46,12 @@ type letter struct {
 	ad       Advertisement
 }
 
-func newWorld(t *testing.T, seed uint64, n int, preempt, multicast bool) *world {
+func newWorld(t *testing.T, seed uint64, n int, preempt, anybody bool) *world {
 	w := &world{t: t, random: rand.New(rand.NewPCG(seed, 1)), now: time.Unix(0, 0)}
 	for i := range n {
 		w.nodes = append(w.nodes, &node{number: i, router: &router{
 			source: netip.AddrFrom4([4]byte{10, 0, 0, byte(i + 1)}), interval: simInterval,
-			preempt: preempt, multicast: multicast, peers: n - 1, base: Spread(i, n), state: Initialize,
+			preempt: preempt, anybody: anybody, peers: n - 1, base: Spread(i, n), state: Initialize,
 		}})
 	}
 	for _, n := range w.nodes {
@@ -75,7 +75,7 @@ func (w *world) do(n *node, actions []action) {
 
 func (w *world) post(n *node, a action) {
 	for _, other := range w.nodes {
-		if w.lost != nil && w.lost(n.number, other.number) || other == n || other.dead || other.side != n.side || !n.multicast && a.to.IsValid() && a.to != other.source {
+		if w.lost != nil && w.lost(n.number, other.number) || other == n || other.dead || other.side != n.side || !n.anybody && a.to.IsValid() && a.to != other.source {
 			continue
 		}
 		delay := time.Duration(w.random.Int64N(int64(simDelay))) + 1
@@ -182,7 +182,7 @@ func (w *world) revive(n *node) {
 	n.dead, n.frozen, n.waiting = false, false, nil
 	n.router = &router{
 		source: n.source, interval: n.interval, preempt: n.preempt,
-		multicast: n.multicast, peers: n.peers, base: n.base, impaired: n.impaired, state: Initialize,
+		anybody: n.anybody, peers: n.peers, base: n.base, impaired: n.impaired, state: Initialize,
 	}
 	w.do(n, n.start(w.now))
 }

@@ -3,6 +3,7 @@
 package lab_test
 
 import (
+	"errors"
 	"fmt"
 	"net/netip"
 	"strings"
@@ -13,7 +14,12 @@ import (
 const twoFamilies = `apiVersion: kuorum.dev/v1alpha1
 kind: Cluster
 metadata: {name: dual}
-spec: {servers: 1, workers: 1, network: {ipv6: {pods: "fd00:10:244::/56", services: "fd00:10:96::/112"}}}
+spec:
+  servers: 1
+  workers: 1
+  network:
+    ipv6: {pods: "fd00:10:244::/56", services: "fd00:10:96::/112"}
+    loadBalancers: {addresses: [198.18.0.200, "2001:2::a0-2001:2::a3"]}
 `
 
 // TestDualStack: pods and Services of a cluster with ranges of IPv6 have both families, on all nodes, as do
@@ -61,6 +67,7 @@ func TestDualStack(t *testing.T) {
 	l.kubectl(t, "expose", "deployment", "hello", "--name=six", "--port=8080", `--overrides={"spec":{"ipFamilies":["IPv6"]}}`)
 	expect(near, "http://six:8080", "hello from pod") // DNS has an AAAA record, and no other
 
+	t.Run("load balancers", l.balancesBothFamilies)
 	t.Run("policies", func(t *testing.T) {
 		policy := fileOf(t, friendsOnly)
 		for name, friend := range map[string]string{"friend": "yes", "stranger": "no"} {
@@ -98,9 +105,49 @@ func TestDualStack(t *testing.T) {
 		})
 	}
 	t.Run("a machine loses its address", func(t *testing.T) {
-		l.on(t, "w1", "ip", "-6", "address", "flush", "dev", "eth0", "scope", "global")
-		l.awaitCause(t, "family-missing w1")
+		holds := func(node string) bool { return l.on(t, node, "ip", "-o", "address", "show", "to", "2001:2::a0") != "" }
+		holder, other := "w1", "cp1"
+		if holds(other) {
+			holder, other = other, holder
+		}
+		l.on(t, holder, "ip", "-6", "address", "flush", "dev", "eth0", "scope", "global")
+		l.awaitCause(t, "family-missing "+holder)
+		eventually(t, 30*time.Second, func() error {
+			if !holds(other) {
+				return errors.New("the node that has IPv6 does not hold the addresses of Services")
+			}
+			return nil
+		})
 	})
+}
+
+// balancesBothFamilies: a Service has an address of each, at which a client that is no node reaches pods of both nodes, with
+// either traffic policy. Pods with a hostPort of the same number get none of that.
+func (l *lab) balancesBothFamilies(t *testing.T) {
+	for _, node := range []string{"cp1", "w1"} {
+		l.kubectl(t, "run", "--namespace=kube-system", "port-"+node, "--image=hello:1", "--override-type=strategic",
+			fmt.Sprintf(`--overrides={"spec":{"nodeName":%[1]q,"containers":[{"name":"port-%[1]s","ports":[{"containerPort":8080,"hostPort":81}]}]}}`, node))
+	}
+	l.kubectl(t, "expose", "deployment", "hello", "--name=both", "--type=LoadBalancer", "--port=81", "--target-port=8080", `--overrides={"spec":{"ipFamilyPolicy":"RequireDualStack"}}`)
+	l.kubectl(t, "wait", "--namespace=kube-system", "--for=condition=Ready", "pod/port-cp1", "pod/port-w1", "--timeout=30s")
+	l.kubectl(t, "wait", "--for=jsonpath={.status.loadBalancer.ingress[1].ip}=2001:2::a0", "service/both", "--timeout=30s")
+	for _, policy := range []string{"Cluster", "Local"} {
+		l.kubectl(t, "patch", "service", "both", "-p", `{"spec":{"externalTrafficPolicy":"`+policy+`"}}`)
+		for _, url := range []string{"http://198.18.0.200:81", "http://[2001:2::a0]:81"} {
+			eventually(t, 20*time.Second, func() error {
+				if tables := l.on(t, "w1", "nft", "list", "tables"); policy == "Local" && strings.Count(tables, "kuorum-local") != 2 {
+					return fmt.Errorf("there are no routes for both families:\n%s", tables)
+				}
+				said := l.onSwitch(t, "sh", "-c", `curl -sS --noproxy "*" --max-time 1 --fail-early -H "Connection: close" "$0/?[1-30]" || true`, url)
+				near, _ := l.helloOn(t, "cp1")
+				far, _ := l.helloOn(t, "w1")
+				if strings.Count(said, "hello from pod hello") != 30 || !strings.Contains(said, near) || !strings.Contains(said, far) {
+					return fmt.Errorf("with the policy %s, %s says\n%s", policy, url, said)
+				}
+				return nil
+			})
+		}
+	}
 }
 
 // helloOn is a pod of the application on a node, and its second address.

@@ -5,6 +5,7 @@ package lab_test
 import (
 	"context"
 	"fmt"
+	"net"
 	"slices"
 	"strings"
 	"sync"
@@ -47,9 +48,14 @@ func (l *lab) holder(t *testing.T, among ...string) string {
 // ask asks the API for its readiness at the virtual IP, from a machine.
 func (l *lab) ask(t *testing.T, machine string) error {
 	t.Helper()
-	r := try(t, "-c", l.name, "lab", "console", machine, "--", "curl", "-sS", "--max-time", "3", "--cacert", "/etc/kuorum/pki/ca.crt", "https://"+virtualIP+":6443/readyz")
+	return l.askAt(t, machine, virtualIP)
+}
+
+func (l *lab) askAt(t *testing.T, machine, address string) error {
+	t.Helper()
+	r := try(t, "-c", l.name, "lab", "console", machine, "--", "curl", "-sS", "--max-time", "3", "--cacert", "/etc/kuorum/pki/ca.crt", "https://"+net.JoinHostPort(address, "6443")+"/readyz")
 	if r.out != "ok" {
-		return fmt.Errorf("the API at the virtual IP says %q: %s", r.out, r.talk)
+		return fmt.Errorf("the API at %s says %q: %s", address, r.out, r.talk)
 	}
 	return nil
 }

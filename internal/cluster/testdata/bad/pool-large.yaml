@@ -1,4 +1,4 @@
-# want: spec.network.loadBalancers.addresses: 512 addresses are too many: use at most 256
+# want: spec.network.loadBalancers.addresses: these are too many addresses: use at most 256
 apiVersion: kuorum.dev/v1alpha1
 kind: Cluster
 metadata: {name: a}

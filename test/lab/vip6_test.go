@@ -1,0 +1,168 @@
+//go:build lab
+
+package lab_test
+
+import (
+	"errors"
+	"fmt"
+	"net"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+)
+
+const (
+	virtualIPv6 = "2001:2::6443"
+	// twoAddresses is a cluster of a name, with so many servers and that type of endpoint.
+	twoAddresses = `apiVersion: kuorum.dev/v1alpha1
+kind: Cluster
+metadata: {name: %s}
+spec:
+  servers: %d
+  endpoint: {type: %s, vip: {multicast: true, ipv6: "` + virtualIPv6 + `"}}
+  network: {ipv6: {pods: "fd00:10:244::/56", services: "fd00:10:96::/112"}}
+`
+)
+
+// TestVirtualIPv6ByMulticast: the second address is where the first is, and its clients fare as that one's do.
+func TestVirtualIPv6ByMulticast(t *testing.T) {
+	afterShared(t)
+	l := ownLab(t, "six", "-f", fileOf(t, fmt.Sprintf(twoAddresses, "six", 3, "vip")))
+	l.awaitReady(t)
+	all := []string{"cp1", "cp2", "cp3"}
+	l.run(t, "leader", "move", "vip", "cp1")
+	l.run(t, "leader", "move", "etcd", "cp2")
+	l.answersAtBoth(t, "cp2", all...)
+	l.hearsMulticast(t, "cp2")
+	watch := func(of string) []string {
+		return throughVIP(l, "cp2", "--server=https://"+net.JoinHostPort(virtualIPv6, "6443"), "get", "--raw", "/api/v1/"+of+"?watch=true")
+	}
+	t.Run("a move past a higher priority keeps connections", func(t *testing.T) {
+		_, end := l.underWrites(t, "six")
+		defer end()
+		if err := untilSaid(t, watch("configmaps"), "", "ADDED", func() { l.run(t, "leader", "move", "vip", "cp3") }); err != nil {
+			t.Error(err)
+		}
+		if holder := l.answersAtBoth(t, "cp2", all...); holder != "cp3" {
+			t.Errorf("it is at %s", holder)
+		}
+	})
+	t.Run("who only listens hears of a frozen holder", func(t *testing.T) {
+		var frozen time.Time
+		err := untilSaid(t, watch("namespaces"), "", "ADDED", func() {
+			pause := l.fault(t, "pause", "cp3")
+			t.Cleanup(func() { l.run(t, "fault", "heal", pause.ID) })
+			frozen = time.Now()
+		})
+		if took := time.Since(frozen); took > 10*time.Second { // its own timers take half a minute
+			t.Errorf("the watch has ended after %v: %v", took, err)
+		}
+		t.Logf("the watch has ended after %v", time.Since(frozen).Round(time.Millisecond))
+		l.answersAtBoth(t, "cp2", "cp1", "cp2")
+	})
+	l.awaitReady(t)
+	t.Run("keepalived takes over, and is taken over from", l.besideKeepalived)
+	t.Run("a holder without IPv6 yields", func(t *testing.T) {
+		holder := l.holder(t, all...)
+		l.on(t, holder, "sysctl", "net.ipv6.conf.eth0.disable_ipv6=1")
+		l.answersAtBoth(t, others(holder)[0], others(holder)...)
+		l.awaitCause(t, "family-missing "+holder)
+		if r := try(t, "-c", l.name, "leader", "move", "vip", holder); r.code != 5 || !strings.Contains(r.talk, "spec.network.ipv6.nodes") {
+			t.Errorf("a move back ends with %d: %s", r.code, r.talk)
+		}
+	})
+	t.Run("IPv4 stays when nobody has IPv6", func(t *testing.T) {
+		for _, name := range all {
+			l.on(t, name, "sysctl", "net.ipv6.conf.eth0.disable_ipv6=1")
+		}
+		for _, name := range all {
+			l.awaitCause(t, "family-missing "+name)
+		}
+		holder := l.holder(t, all...)
+		l.run(t, "leader", "move", "vip", others(holder)[0])
+		if err := l.ask(t, others(holder)[1]); err != nil {
+			t.Error(err)
+		}
+	})
+}
+
+// foreignRouter runs keepalived as the cluster's virtual router.
+const foreignRouter = `cat >/run/foreign.conf <<END
+global_defs {
+  vrrp_version 3
+}
+vrrp_instance V {
+  interface eth0
+  virtual_router_id 51
+  priority 250
+  advert_int 0.1
+  virtual_ipaddress {
+    ` + virtualIP + `/32
+  }
+}
+END
+keepalived --vrrp --use-file=/run/foreign.conf`
+
+// besideKeepalived has it run on a server in place of our router.
+func (l *lab) besideKeepalived(t *testing.T) {
+	l.run(t, "leader", "move", "vip", "cp1")
+	defer l.awaitReady(t)
+	defer l.run(t, "fault", "heal", l.fault(t, "pause", "cp3/endpoint").ID)
+	l.on(t, "cp3", "sh", "-c", foreignRouter)
+	eventually(t, 10*time.Second, func() error {
+		if has := l.holders(t, "cp1", "cp2", "cp3"); !slices.Equal(has, []string{"cp3"}) {
+			return fmt.Errorf("the virtual IP is at %q", has)
+		}
+		return nil
+	})
+	l.on(t, "cp3", "pkill", "-x", "keepalived")
+	l.answersAtBoth(t, "cp2", "cp1", "cp2")
+}
+
+// TestVirtualIPv6OfBalancers: keepalived has both addresses, by multicast, and HAProxy answers at both.
+func TestVirtualIPv6OfBalancers(t *testing.T) {
+	afterShared(t)
+	l := ownLab(t, "lb6", "-f", fileOf(t, fmt.Sprintf(twoAddresses, "lb6", 1, "haproxy")))
+	l.awaitReady(t)
+	first := l.answersAtBoth(t, "cp1", balancers()...)
+	heir := otherBalancer(first)
+	l.hearsMulticast(t, heir)
+	l.run(t, "leader", "move", "vip", heir)
+	l.answersAtBoth(t, "cp1", balancers()...)
+
+	l.on(t, heir, "sysctl", "net.ipv6.conf.eth0.disable_ipv6=1")
+	l.answersAtBoth(t, "cp1", first)
+	l.awaitCause(t, "family-missing "+heir)
+	l.run(t, "lab", "stop", "--power", first) // IPv4 is better than nothing
+	eventually(t, 10*time.Second, func() error { return l.ask(t, "cp1") })
+}
+
+// answersAtBoth waits until one of some machines has both addresses and the others have neither, and until the API answers
+// a client at each. It returns that one.
+func (l *lab) answersAtBoth(t *testing.T, client string, among ...string) string {
+	t.Helper()
+	var holders []string
+	eventually(t, 20*time.Second, func() error {
+		holders = slices.DeleteFunc(slices.Clone(among), func(name string) bool {
+			return l.on(t, name, "ip", "-o", "address", "show", "to", virtualIPv6) == ""
+		})
+		if four := l.holders(t, among...); len(four) != 1 || !slices.Equal(four, holders) {
+			return fmt.Errorf("IPv4 is at %q, IPv6 at %q", four, holders)
+		}
+		return errors.Join(l.ask(t, client), l.askAt(t, client, virtualIPv6))
+	})
+	return holders[0]
+}
+
+// hearsMulticast waits until advertisements come to a machine by the group's address.
+func (l *lab) hearsMulticast(t *testing.T, machine string) {
+	t.Helper()
+	l.on(t, machine, "nft", "table ip heard { chain in { type filter hook input priority 0; ip daddr 224.0.0.18 ip protocol 112 counter; }; }")
+	eventually(t, 5*time.Second, func() error {
+		if got := l.on(t, machine, "nft", "list", "table", "ip", "heard"); strings.Contains(got, "packets 0 ") {
+			return fmt.Errorf("%s has %s", machine, got)
+		}
+		return nil
+	})
+}
