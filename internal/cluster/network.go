@@ -323,6 +323,9 @@ func ipv4Range(text string) (netip.Prefix, string) {
 	if isFamily(text, netip.Addr.Is6) {
 		return netip.Prefix{}, quote(text) + " is IPv6: use an IPv4 range here, and spec.network.ipv6 for a second one"
 	}
+	if strings.Count(text, "/") > 1 && strings.Contains(text, ",") { // as kubeadm has it
+		return netip.Prefix{}, quote(text) + " is more than one range: use one of IPv4 here, and spec.network.ipv6 for a second one"
+	}
 	return anyRange(text, "10.244.0.0/16", 24)
 }
 

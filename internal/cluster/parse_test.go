@@ -28,7 +28,7 @@ func TestParseRefuses(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if len(files) < 65 {
+	if len(files) < 300 {
 		t.Fatalf("only %d files in testdata/bad", len(files))
 	}
 	for _, file := range files {

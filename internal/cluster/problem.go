@@ -198,8 +198,13 @@ func notPlain(r rune) bool {
 	return !plain
 }
 
-// quote shows text a user wrote, on one line and not at any length.
-func quote(text string) string { return strconv.Quote(shorten(text)) }
+// quote shows text a user wrote, on one line and not at any length. It leaves out a URL's user and password: errors get into logs.
+func quote(text string) string {
+	if scheme, at := strings.Index(text, "://"), strings.LastIndex(text, "@"); scheme >= 0 && at > scheme {
+		text = text[:scheme] + "://***" + text[at:]
+	}
+	return strconv.Quote(shorten(text))
+}
 
 func shorten(text string) string {
 	if len(text) <= maxQuoted {

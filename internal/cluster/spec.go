@@ -348,7 +348,7 @@ func (d Duration) MarshalText() ([]byte, error) { return []byte(d.String()), nil
 func (d *Duration) UnmarshalText(text []byte) error {
 	parsed, err := time.ParseDuration(string(text))
 	if err != nil {
-		return fmt.Errorf("cannot read duration %s: write a number and a unit, such as 100ms or 1.5s", quote(string(text)))
+		return fmt.Errorf("cannot read duration %s: write a number and a unit up to hours, such as 100ms, 1.5s or 24h", quote(string(text)))
 	}
 	*d = Duration(parsed)
 	return nil

@@ -44,7 +44,7 @@ func TestDurationRefuses(t *testing.T) {
 	for _, text := range []string{"", "100", "ms", "100 ms", "1d", "1,5s", "fast", "9999999h"} {
 		d := Duration(7)
 		err := d.UnmarshalText([]byte(text))
-		if err == nil || !strings.Contains(err.Error(), "such as 100ms or 1.5s") {
+		if err == nil || !strings.Contains(err.Error(), "such as 100ms, 1.5s or 24h") {
 			t.Errorf("%q: %v", text, err)
 		}
 		if d != 7 {

@@ -229,7 +229,9 @@ func (v *validator) registries() {
 			v.refuse(at+".endpoints", "missing: where the mirror is, such as https://mirror.example.org")
 		}
 		for j, endpoint := range m.Endpoints {
-			switch {
+			switch u, err := url.Parse(endpoint); {
+			case err == nil && u.User != nil:
+				v.refuse(item(at+".endpoints", j), "%s has a user, and cluster.yaml is no place for passwords: a mirror gets those of a pod's imagePullSecrets", quote(endpoint))
 			case !isURL(endpoint, "http", "https"):
 				v.refuse(item(at+".endpoints", j), "%s is no URL such as https://mirror.example.org or http://192.0.2.1:5000", quote(endpoint))
 			case slices.Index(m.Endpoints, endpoint) < j: // containerd would read none of them
