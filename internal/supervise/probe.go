@@ -54,9 +54,10 @@ func (u *unit) probe(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
+	began := time.Now() // the caller may have less patience
 	err := u.Ready(ctx)
 	if err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {
-		return fmt.Errorf("no answer within %s: %w", probeTimeout, err)
+		return fmt.Errorf("no answer within %s: %w", time.Since(began).Round(100*time.Millisecond), err)
 	}
 	return err
 }

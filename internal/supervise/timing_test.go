@@ -107,6 +107,11 @@ func TestHangingProbeIsCutShort(t *testing.T) {
 		if st := s.States()[0]; st.Phase != PhaseStarting || !strings.HasPrefix(st.Message, "no answer within 2s") {
 			t.Errorf("state is %+v", st)
 		}
+		hurried, cancel := context.WithTimeout(t.Context(), 100*ms)
+		defer cancel()
+		if st := s.Probe(hurried)[0]; !strings.HasPrefix(st.Message, "no answer within 100ms") {
+			t.Errorf("who waits for 100 ms is told %q", st.Message)
+		}
 		// The end of the process must be noticed while its probe hangs again.
 		pass(200 * ms)
 		f.last.die("signal: killed")
