@@ -263,6 +263,7 @@ func TestEtcdGrowsToSeven(t *testing.T) {
 		t.Errorf("seven voters: %+v", s.Quorum)
 	}
 	l.awaitKnown(t, "198.18.0.57:2379", true)
+	defer l.sparesContainers(t)()
 	t.Run("four of seven", l.fourOfSeven)
 
 	remove := func(gone string) {

@@ -118,12 +118,14 @@ func TestInterruptedUpAndDown(t *testing.T) {
 		}
 		kuorum(t, up...)
 	})
-	for _, wait := range []time.Duration{5, 20, 50, 100} {
-		t.Run(fmt.Sprintf("down killed after %d ms", wait), func(t *testing.T) {
-			kuorum(t, append(up, "--wait=false")...)
-			killAfter(t, wait*time.Millisecond, syscall.SIGKILL, "down", "cut")
-			down(t)
-		})
+	for _, signal := range []syscall.Signal{syscall.SIGKILL, syscall.SIGINT} {
+		for _, wait := range []time.Duration{5, 20, 50, 100} {
+			t.Run(fmt.Sprintf("down %v after %d ms", signal, wait), func(t *testing.T) {
+				kuorum(t, append(up, "--wait=false")...)
+				killAfter(t, wait*time.Millisecond, signal, "down", "cut")
+				down(t)
+			})
+		}
 	}
 	t.Run("the lab process is killed", func(t *testing.T) {
 		kuorum(t, append(up, "--wait=false")...)

@@ -62,12 +62,16 @@ func TestPartings(t *testing.T) {
 	}
 }
 
-// sparesContainers sees to it that each of three servers has some. When check is called they must be the same processes.
+// sparesContainers sees to it that each server, of three at most, has some. When check is called they must be the same processes.
 func (l *lab) sparesContainers(t *testing.T) (check func()) {
 	t.Helper()
 	deployHello(t, l)
-	containers := func() []string {
-		return slices.Concat(l.containers(t, "cp1"), l.containers(t, "cp2"), l.containers(t, "cp3"))
+	servers := slices.DeleteFunc(l.machines(t), func(m machine) bool { return !strings.HasPrefix(m.Name, "cp") })
+	containers := func() (all []string) {
+		for _, m := range servers {
+			all = append(all, l.containers(t, m.Name)...)
+		}
+		return all
 	}
 	before := containers()
 	return func() {
