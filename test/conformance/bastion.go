@@ -161,14 +161,20 @@ func (b *bastion) obey(ctx context.Context, machine, command string, channel ssh
 	return 0
 }
 
+// giveSudo writes one that does nothing to a machine's own disk, and tries it: specs are root there, and call it all the
+// same, some in a loop without an end. iptables is this computer's.
+const giveSudo = `mkdir -p /usr/local/sbin && cd /usr/local/sbin && printf '#!/bin/sh\nexec "$@"\n' >sudo && chmod +x sudo && sudo iptables --version`
+
 // openBastion serves the lab's machines to specs, which find it by their environment.
 func (p place) openBastion(ctx context.Context) error {
 	machines, err := p.machines(ctx)
 	if err != nil {
 		return err
 	}
-	if out, err := p.onMachine(ctx, machines[0].Name, "iptables --version").CombinedOutput(); err != nil {
-		return fmt.Errorf("the lab's machines have no iptables; they see %s only if it is on the file system of /: %w\n%s", p.tools(), err, out)
+	for _, m := range machines {
+		if out, err := p.onMachine(ctx, m.Name, giveSudo).CombinedOutput(); err != nil {
+			return fmt.Errorf("specs could not call sudo iptables on %s: %w\n%s", m.Name, err, out)
+		}
 	}
 	key := filepath.Join(p.dir, "ssh.key")
 	config, err := admit(key)
@@ -189,11 +195,9 @@ func (p place) openBastion(ctx context.Context) error {
 	return errors.Join(os.Setenv("KUBE_SSH_BASTION", bastionAddress), os.Setenv("KUBE_SSH_KEY_PATH", key), os.Setenv("KUBE_SSH_USER", "root"))
 }
 
-// onMachine is a shell's command on a machine, which has sudo and iptables for it alone: containerd's
-// plugins and kubelet would use an iptables that they find.
+// onMachine is a shell's command on a machine.
 func (p place) onMachine(ctx context.Context, machine, command string) *exec.Cmd {
-	return p.program(ctx, "-c", labName, "lab", "console", machine, "--",
-		"env", "PATH="+p.tools()+":/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "sh", "-c", command)
+	return p.program(ctx, "-c", labName, "lab", "console", machine, "--", "sh", "-c", command)
 }
 
 // restart leaves a machine off for as long as a computer takes to start.

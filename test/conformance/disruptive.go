@@ -3,9 +3,7 @@ package main
 import (
 	"context"
 	"fmt"
-	"os"
 	"os/exec"
-	"path/filepath"
 	"strings"
 	"time"
 )
@@ -77,38 +75,6 @@ func (p place) likeCloud(ctx context.Context) error {
 				return fmt.Errorf("cannot give %s an external address: %w\n%s", m.Name, err, out)
 			}
 			has = string(out)
-		}
-	}
-	return nil
-}
-
-func (p place) tools() string { return filepath.Join(p.dir, "tools") }
-
-// makeTools puts the programs that specs expect on machines where those see them too: below the
-// directory of the source.
-func (p place) makeTools(ctx context.Context) error {
-	packages, root := []string{"iptables"}, filepath.Join(p.tools(), "root")
-	if err := fetch(ctx, p.packages(), packages); err != nil {
-		return err
-	}
-	if err := os.MkdirAll(root, 0o755); err != nil {
-		return err
-	}
-	debs, err := filepath.Glob(filepath.Join(packagesDir(p.packages(), packages), "*.deb"))
-	if err != nil {
-		return err
-	}
-	for _, deb := range debs {
-		if out, err := exec.CommandContext(ctx, "dpkg-deb", "--extract", deb, root).CombinedOutput(); err != nil {
-			return fmt.Errorf("cannot unpack %s: %w\n%s", deb, err, out)
-		}
-	}
-	for name, text := range map[string]string{
-		"sudo":     `exec "$@"`,
-		"iptables": `exec chroot ` + root + ` /usr/sbin/iptables-nft "$@"`,
-	} {
-		if err := os.WriteFile(filepath.Join(p.tools(), name), []byte("#!/bin/sh\n"+text+"\n"), 0o755); err != nil {
-			return err
 		}
 	}
 	return nil

@@ -177,11 +177,6 @@ func runApart(ctx context.Context, p place, o options) (err error) {
 // runInLab brings the lab up, and runs the suite in its network.
 func (p place) runInLab(ctx context.Context, o options) error {
 	file := filepath.Join(p.dir, "cluster.yaml")
-	if o.disruptive {
-		if err := p.makeTools(ctx); err != nil {
-			return err
-		}
-	}
 	if err := os.WriteFile(file, []byte(spec+o.machines+"\n"), 0o644); err != nil {
 		return err
 	}
