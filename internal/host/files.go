@@ -13,6 +13,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"strings"
 	"syscall"
 	"time"
 
@@ -33,7 +34,7 @@ func WriteFileOf(uid, gid int, path string, data []byte, mode fs.FileMode) error
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return fmt.Errorf("cannot make the directory of %s: %w", path, err)
 	}
-	tmp, err := os.CreateTemp(dir, ".tmp-"+filepath.Base(path)+"-*")
+	tmp, err := os.CreateTemp(dir, temporary(path)+"*")
 	if err != nil {
 		return notWritten(path, err)
 	}
@@ -44,6 +45,20 @@ func WriteFileOf(uid, gid int, path string, data []byte, mode fs.FileMode) error
 		return errors.Join(notWritten(path, err), os.Remove(tmp.Name()))
 	}
 	return syncDir(dir)
+}
+
+// temporary begins the names of the files that become path.
+func temporary(path string) string { return ".tmp-" + filepath.Base(path) + "-" }
+
+// RemoveTemporary removes what a WriteFile of path has left that was killed, or has lost its power. None may be under way.
+// What cannot be removed stays: it is in nobody's way.
+func RemoveTemporary(path string) {
+	beside, _ := os.ReadDir(filepath.Dir(path))
+	for _, entry := range beside {
+		if strings.HasPrefix(entry.Name(), temporary(path)) {
+			_ = os.Remove(filepath.Join(filepath.Dir(path), entry.Name()))
+		}
+	}
 }
 
 // notWritten leaves the temporary file's name out: it is another at each try, and callers log a reason when it changes.

@@ -74,6 +74,7 @@ func Finish(dir string) ([]string, error) {
 // finish returns the paths of all files that were pending, once they are written.
 func finish(dir string, d disk) ([]string, error) {
 	path := filepath.Join(dir, pendingFile)
+	host.RemoveTemporary(path) // it has keys, which would outlive their rotation
 	data, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
@@ -107,6 +108,7 @@ func (d disk) replace(dir string, all []pending) error {
 	var outdated []string
 	for _, f := range all {
 		path := filepath.Join(dir, f.Path)
+		host.RemoveTemporary(path + staged)
 		if host.FileIs(path, f.Data, f.Mode) {
 			continue
 		}

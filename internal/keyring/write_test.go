@@ -66,3 +66,22 @@ func TestFullDiskKeepsPairs(t *testing.T) {
 		}
 	}
 }
+
+// TestNoKeysAreLeftBehind by a power cut in the middle of a file. What others write at that moment is theirs.
+func TestNoKeysAreLeftBehind(t *testing.T) {
+	dir := t.TempDir()
+	if write(dir, []pki.File{{Path: "a.key", Data: []byte("a"), Mode: 0o600}}, cutAfter(1)) == nil {
+		t.Fatal("it was not interrupted")
+	}
+	stays := map[string]bool{".tmp-pending.json-1": false, ".tmp-a.key.staged-2": false, ".tmp-cluster.yaml-3": true}
+	for name := range stays {
+		must(t, os.WriteFile(filepath.Join(dir, name), nil, 0o600))
+	}
+	_, err := Finish(dir)
+	must(t, err)
+	for name, want := range stays {
+		if _, err := os.Stat(filepath.Join(dir, name)); (err == nil) != want {
+			t.Errorf("%s is there: %t", name, !want)
+		}
+	}
+}
