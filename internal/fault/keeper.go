@@ -39,16 +39,6 @@ type Machines interface {
 	Thaw(machine string) error
 }
 
-// Power switches the machines of a lab.
-type Power interface {
-	// PowerOff cuts a machine's power.
-	PowerOff(ctx context.Context, machine string) error
-	// ShutDown has it begin to shut down in order, and does not wait for the end.
-	ShutDown(ctx context.Context, machine string) error
-	// PowerOn starts it. It fails while that is not possible yet; one that is on stays as it is.
-	PowerOn(ctx context.Context, machine string) error
-}
-
 // Components are the processes on the machines of a lab.
 type Components interface {
 	// Signal sends sig to a component's process, also while the machine stands
@@ -195,26 +185,6 @@ func (k *Keeper) act(ctx context.Context, f Fault) error {
 		return k.pause(f.ID, machine, component)
 	}
 	return k.endComponent(ctx, machine, component, syscall.SIGKILL)
-}
-
-func (k *Keeper) switchOff(ctx context.Context, f Fault) error {
-	machine, off := f.Resolved.Left[0], k.machines.PowerOff
-	if f.Kind == Stop {
-		off = k.machines.ShutDown
-	}
-	starts := k.machines.Process(machine, "")
-	if err := off(ctx, machine); err != nil {
-		return err
-	}
-	for _, earlier := range k.ledger.Active() { // the last order says when it starts again, if at all
-		if earlier.Kind.Ends() && earlier.Resolved.Left[0] == machine {
-			k.end(earlier, EndMachine)
-		}
-	}
-	if f.Active() {
-		k.victims[f.ID] = starts
-	}
-	return nil
 }
 
 func (k *Keeper) pause(id, machine, component string) error {

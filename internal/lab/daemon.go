@@ -283,12 +283,13 @@ func (d *daemon) handler() http.Handler {
 	mux.HandleFunc("GET /v1/status", func(w http.ResponseWriter, r *http.Request) {
 		answer(w, d.status(r.Context(), r.URL.Query()["ask"]...), nil)
 	})
-	actions := map[string]func(*Machine, context.Context) error{
-		"start": (*Machine).Start, "stop": (*Machine).Stop, "poweroff": (*Machine).PowerOff,
-	}
+	actions := map[string]func(*Machine, context.Context) error{"start": (*Machine).Start, "stop": (*Machine).Stop, "poweroff": (*Machine).PowerOff}
 	for verb, do := range actions {
 		mux.HandleFunc("POST /v1/machines/{name}/"+verb, func(w http.ResponseWriter, r *http.Request) {
 			d.log.Info("machine", "verb", verb, "name", r.PathValue("name"))
+			if verb != "start" {
+				d.faults.LeaveOff(r.PathValue("name"))
+			}
 			answer(w, struct{}{}, d.one(r, do))
 		})
 	}

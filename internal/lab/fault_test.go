@@ -238,3 +238,19 @@ func TestPowerAsksNobody(t *testing.T) {
 		}
 	}
 }
+
+// TestStoppedMachineStaysOff, though a fault was to start it later.
+func TestStoppedMachineStaysOff(t *testing.T) {
+	for _, verb := range []string{"stop", "poweroff"} {
+		_, d := testDaemon(t, 2, 0)
+		for _, name := range []string{"cp1", "cp2"} {
+			if _, err := d.faults.Make(t.Context(), fault.Order{Kind: fault.Kill, Target: name, For: cluster.Duration(time.Hour)}); err != nil {
+				t.Fatal(err)
+			}
+		}
+		d.handler().ServeHTTP(httptest.NewRecorder(), httptest.NewRequestWithContext(t.Context(), http.MethodPost, "/v1/machines/cp1/"+verb, nil))
+		if list := d.faults.List(); list[0].Why != fault.EndMachine || !list[1].Active() {
+			t.Errorf("after %s the account has %+v", verb, list)
+		}
+	}
+}
