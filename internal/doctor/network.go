@@ -29,6 +29,18 @@ func FitsNetwork(n cluster.Network, address string) error {
 	return cmp.Or(w.fits(n), FirstProblem(Backend(n)))
 }
 
+// FitsVIPv6 is like FitsNetwork, for a machine that runs no pods and is to hold the virtual IP of IPv6.
+func FitsVIPv6(n cluster.Network, address string) error {
+	w, err := lookAtWiring(n, address)
+	if err != nil {
+		return fmt.Errorf("cannot compare this machine's network with the cluster's: %w", err)
+	}
+	if !w.ipv6 {
+		return w.lacksIPv6(n, "it could not answer at spec.endpoint.vip.ipv6, which balancers hold in turns")
+	}
+	return nil
+}
+
 // OwnsNone is nil if none of a cluster's virtual addresses of IPv6 is this machine's own, which cluster.yaml cannot tell. Else
 // it is a *cluster.Problem with ExitRefused.
 func OwnsNone(virtual []netip.Addr) error {
@@ -84,11 +96,7 @@ func lookAtWiring(n cluster.Network, address string) (w wiring, err error) {
 
 func (w wiring) fits(n cluster.Network) error {
 	if n.DualStack() && !w.ipv6 {
-		return &cluster.Problem{
-			What: "this machine has no address in " + n.IPv6.Nodes + " on " + w.link,
-			Why:  "pods of this cluster have IPv6, which its nodes carry between their own addresses in spec.network.ipv6.nodes",
-			Do:   "give that link one, then join again", Exit: cluster.ExitRefused,
-		}
+		return w.lacksIPv6(n, "pods of this cluster have IPv6, which its nodes carry between their own addresses in spec.network.ipv6.nodes")
 	}
 	ranges := map[string]string{"services": n.Services, "ipv6.services": n.IPv6.Services}
 	if !n.ConnectsPods() { // packets of pods, and their routes, are somebody else's
@@ -103,6 +111,13 @@ func (w wiring) fits(n cluster.Network) error {
 	}
 	ranges["pods"], ranges["ipv6.pods"] = n.Pods, n.IPv6.Pods
 	return w.leavesFree(n, ranges)
+}
+
+func (w wiring) lacksIPv6(n cluster.Network, why string) error {
+	return &cluster.Problem{
+		What: "this machine has no address in " + n.IPv6.Nodes + " on " + w.link, Why: why,
+		Do: "give that link one, then join again", Exit: cluster.ExitRefused,
+	}
 }
 
 // leavesFree refuses routes into ranges, which are by their fields. Wider ones, such as the default route, give way to the cluster's own.

@@ -121,13 +121,8 @@ func (j *Joiner) checkWays(ctx context.Context) error {
 	if err := j.askPatiently(ctx, b.nonce, silentFor); err != nil {
 		return err
 	}
-	if err := doctor.OwnsNone(append(j.plan.Network.LoadBalancers.Pool(), j.plan.VIPv6)); err != nil {
+	if err := j.plan.fits(j.Node); err != nil {
 		return err
-	}
-	if j.Node.Role.RunsPods() {
-		if err := doctor.FitsNetwork(j.plan.Network, j.Node.Address); err != nil {
-			return err
-		}
 	}
 	return reachAll(ctx, j.Node.Role, j.plan, restartPatience)
 }
