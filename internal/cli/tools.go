@@ -49,7 +49,11 @@ func (a *app) toolCommand(name string) *cobra.Command {
 func (a *app) completeTool(cmd *cobra.Command, args []string, word string) ([]string, cobra.ShellCompDirective) {
 	switch {
 	case cmd.Name() == "kubectl":
-		_ = cmd.RunE(cmd, slices.Concat([]string{cobra.ShellCompRequestCmd}, args, []string{word})) // it returns only when it fails
+		request := cobra.ShellCompRequestCmd
+		if slices.Contains(a.process.Args, cobra.ShellCompNoDescRequestCmd) {
+			request = cobra.ShellCompNoDescRequestCmd
+		}
+		_ = cmd.RunE(cmd, slices.Concat([]string{request}, args, []string{word})) // it returns only when it fails
 		return nil, cobra.ShellCompDirectiveError
 	case slices.Equal(args, []string{"--node"}):
 		return a.completeNodes(cmd, nil, word)

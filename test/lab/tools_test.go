@@ -56,6 +56,9 @@ func TestShellsCompleteKubectl(t *testing.T) {
 	if r := try(t, "__complete", "-c", threeServers(t).name, "kubectl", "get", "node", "c"); !strings.HasPrefix(r.out, "cp1\ncp2\ncp3\n") {
 		t.Errorf("it offers %q: %s", r.out, r.talk)
 	}
+	if r := try(t, "__completeNoDesc", "-c", threeServers(t).name, "kubectl", "uncor"); !strings.HasPrefix(r.out, "uncordon\n") {
+		t.Errorf("without descriptions it offers %q: %s", r.out, r.talk)
+	}
 }
 
 // TestToolsThroughTheVirtualIP: all that kubectl does, and that is not one short
