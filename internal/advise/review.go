@@ -21,6 +21,10 @@ import (
 func Review(spec *cluster.Spec, reports []cluster.NodeReport, now time.Time) cluster.Status {
 	v := newView(spec, reports, now)
 	findings := v.findings()
+	var vips []string
+	for _, a := range spec.VIPs() {
+		vips = append(vips, a.String())
+	}
 	return cluster.Status{
 		Cluster:  spec.Metadata.Name,
 		Time:     now,
@@ -28,6 +32,7 @@ func Review(spec *cluster.Spec, reports []cluster.NodeReport, now time.Time) clu
 		Quorum:   v.sum,
 		Leader:   v.leader(),
 		Leaders:  v.leases(),
+		VIPs:     vips,
 		Nodes:    v.nodes,
 		Findings: findings,
 	}

@@ -216,6 +216,9 @@ func writeStatus(w io.Writer, s cluster.Status) {
 	fmt.Fprintf(w, "cluster %s: %s\n%s\n\n", s.Cluster, s.State, s.Quorum)
 	writeNodes(w, s)
 	fmt.Fprintf(w, "\nleaders:       %s\n", leadersText(s))
+	if len(s.VIPs) > 0 {
+		fmt.Fprintf(w, "virtual IP:    %s\n", strings.Join(s.VIPs, ", "))
+	}
 	if text := databaseText(s); text != "" {
 		fmt.Fprintf(w, "database:      %s\n", text)
 	}

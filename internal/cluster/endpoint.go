@@ -87,6 +87,15 @@ func (s *Spec) VIPv6() netip.Addr {
 	return address
 }
 
+// VIPs are the virtual IPs, that of IPv4 first; none where nodes hold none.
+func (s *Spec) VIPs() []netip.Addr {
+	if !s.Spec.Endpoint.HasVIP() {
+		return nil
+	}
+	first, _ := netip.ParseAddr(s.Spec.Endpoint.Address)
+	return slices.DeleteFunc([]netip.Addr{first, s.VIPv6()}, func(a netip.Addr) bool { return !a.IsValid() })
+}
+
 // HoldsVIPv6 tells whether there is a second virtual IP, and that node is among its holders.
 func (s *Spec) HoldsVIPv6(name string) bool {
 	return s.VIPv6().IsValid() && slices.ContainsFunc(s.VIPHolders(), func(n Node) bool { return n.Name == name })

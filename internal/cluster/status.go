@@ -284,6 +284,7 @@ type Status struct {
 	Quorum   QuorumSum     `json:"quorum"`
 	Leader   string        `json:"leader,omitempty"` // name of the member that leads etcd
 	Leaders  []LeaseStatus `json:"leaders,omitempty"`
+	VIPs     []string      `json:"virtualIPs,omitempty"`
 	Nodes    []NodeReport  `json:"nodes"`
 	Findings []Finding     `json:"findings"`
 }

@@ -206,10 +206,7 @@ func await(ctx context.Context, most time.Duration, so func() bool) {
 // dead already, has left them here, where the kernel would answer for them beside their next holder.
 func (a *Agent) dropAddresses() {
 	spec := a.spec.Load()
-	all := spec.Spec.Network.LoadBalancers.Pool()
-	if vip, err := netip.ParseAddr(spec.Spec.Endpoint.Address); err == nil && len(spec.VIPHolders()) > 0 { // else it is somebody else's
-		all = append(all, vip, spec.VIPv6())
-	}
+	all := append(spec.Spec.Network.LoadBalancers.Pool(), spec.VIPs()...)
 	if err := host.DropAddresses(all); err != nil {
 		a.options.Log.Warn("this machine may answer for addresses of the cluster until it starts again", "error", err)
 	}

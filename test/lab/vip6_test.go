@@ -35,6 +35,9 @@ func TestVirtualIPv6ByMulticast(t *testing.T) {
 	l.run(t, "leader", "move", "etcd", "cp2")
 	l.answersAtBoth(t, "cp2", all...)
 	l.hearsMulticast(t, "cp2")
+	if r := try(t, "-c", l.name, "status"); !strings.Contains(r.out, "198.18.0.254, "+virtualIPv6+"\n") {
+		t.Errorf("the status does not name both:\n%s", r.out)
+	}
 	watch := func(of string) []string {
 		return throughVIP(l, "cp2", "--server=https://"+net.JoinHostPort(virtualIPv6, "6443"), "get", "--raw", "/api/v1/"+of+"?watch=true")
 	}
