@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
+	"net/netip"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -253,13 +254,13 @@ func kubeProxy(m Machine) Component {
 kind: KubeProxyConfiguration
 mode: nftables
 bindAddress: %[1]s
-healthzBindAddress: %[1]s:10256
+healthzBindAddress: %[5]s
 metricsBindAddress: 127.0.0.1:10249
 clusterCIDR: %[2]s
 hostnameOverride: %[3]q
 clientConnection: {kubeconfig: %[4]s}
 nftables: {minSyncPeriod: 100ms, syncPeriod: 30s}
-`, m.Node.Address, m.Spec.Spec.Network.PodRanges(), m.Node.Name, etc("kube-proxy.conf"))
+`, m.Node.Address, m.Spec.Spec.Network.PodRanges(), m.Node.Name, etc("kube-proxy.conf"), ProxyHealth(m.Node))
 	if m.IPv6 != "" { // it looks for them once, when it starts; with another one it is restarted
 		text += fmt.Sprintf("nodePortAddresses: [%s/32, \"%s/128\"]\n", m.Node.Address, m.IPv6)
 	}
@@ -276,8 +277,16 @@ nftables: {minSyncPeriod: 100ms, syncPeriod: 30s}
 		Heap:        largeHeap(),
 		After:       []string{"endpoint", "kubelet"},
 		Files:       []File{config("kube-proxy.yaml", []byte(text))},
-		Ready:       httpReady("http://" + m.Node.Address + ":10256/livez"),
+		Ready:       httpReady(proxyLives(m.Node)),
 		Liveness:    true,
 		StopTimeout: 5 * time.Second,
 	}
 }
+
+// ProxyHealth is where the kube-proxy of a node tells how it is.
+func ProxyHealth(n cluster.Node) netip.AddrPort {
+	address, _ := netip.ParseAddr(n.Address) // Validate has seen to it
+	return netip.AddrPortFrom(address, portProxy)
+}
+
+func proxyLives(n cluster.Node) string { return "http://" + ProxyHealth(n).String() + "/livez" }

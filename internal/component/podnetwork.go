@@ -77,7 +77,7 @@ func serviceAddresses(m Machine) (args []string, files []File) {
 	for _, a := range l.Pool() {
 		addresses = append(addresses, strconv.Quote(a.String()))
 	}
-	health := []string{fmt.Sprintf("%q", "http://"+m.Node.Address+":10256/livez")}
+	health := []string{fmt.Sprintf("%q", proxyLives(m.Node))}
 	if m.Spec.ConnectsPods() {
 		health = append(health, fmt.Sprintf("%q", flannelHealth()))
 	}

@@ -52,7 +52,7 @@ func Ports(spec *cluster.Spec, node cluster.Node) []Port {
 	add("endpoint", loopback, PortAPI, portStatus)
 	add("kubelet", own, PortKubelet)
 	add("kubelet", loopback, 10248)
-	add("kube-proxy", own, 10256)
+	add("kube-proxy", own, portProxy)
 	add("kube-proxy", loopback, 10249)
 	if spec.ConnectsPods() {
 		add("flannel", loopback, portFlannel)

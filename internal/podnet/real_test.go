@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -46,7 +47,8 @@ func keepTables(args []string) error {
 		return err
 	}
 	Tables{
-		DNSService: "10.96.0.10", DNS: "169.254.20.10", Network: network(timeout), Log: slog.New(slog.NewTextHandler(os.Stdout, nil)),
+		ProxyHealth: netip.MustParseAddrPort("198.18.0.1:10256"),
+		DNSService:  "10.96.0.10", DNS: "169.254.20.10", Network: network(timeout), Log: slog.New(slog.NewTextHandler(os.Stdout, nil)),
 		Restore: func() error { _, err := fmt.Println("looked"); return err },
 	}.Run(context.Background())
 	return nil

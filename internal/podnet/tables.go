@@ -84,6 +84,7 @@ type Tables struct {
 	DNSService, DNS string // addresses
 	APIService      string
 	Balancer        netip.AddrPort // the zero value leaves APIService to kube-proxy
+	ProxyHealth     netip.AddrPort // where kube-proxy tells it; that port of the loopback leads there
 	Network         cluster.Network
 	// Restore sets what the kernel must do for them, where somebody has changed that.
 	Restore func() error
@@ -165,6 +166,11 @@ func (t Tables) own() *ruleSet {
 				fmt.Sprintf("ip daddr %s iif != lo ct state new meta l4proto != icmp th dport != 53 drop", t.DNS),
 				"ip daddr != 127.0.0.0/8 accept", "iif lo accept", "ct state established,related accept", "ct status dnat accept", "drop",
 			},
+		},
+		// Whoever watches a node asks kube-proxy at localhost, and load balancers at the node's address. It listens at one address or at all.
+		{
+			chain: chainOf(nftable.IP, "kuorum-loopback", "output"), hook: "type nat hook output priority -150",
+			wants: []string{fmt.Sprintf("ip daddr 127.0.0.1 tcp dport %d dnat to %s", t.ProxyHealth.Port(), t.ProxyHealth)},
 		},
 	}}
 }

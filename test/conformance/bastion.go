@@ -146,8 +146,6 @@ func (b *bastion) obey(ctx context.Context, machine, command string, channel ssh
 		b.restart(machine)
 		return 0
 	}
-	// Specs look for kube-proxy's health there. Ours has it at the node's address only.
-	command = strings.ReplaceAll(command, "http://localhost:10256/", "http://$(hostname -i):10256/")
 	cmd := b.run(ctx, machine, command)
 	cmd.Stdout, cmd.Stderr = channel, channel.Stderr()
 	err := cmd.Run()

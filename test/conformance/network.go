@@ -41,7 +41,7 @@ func needRouted() string {
 func notHere() string {
 	return anyOf(
 		"[Disruptive]", "[Feature:SCTPConnectivity]", "[Provider:GCE]", "[Feature:Networking-", "[Feature:KubeProxyNFAcct]",
-		"[Feature:PerformanceDNS]", "DNS configMap nameserver", "should handle load balancer cleanup finalizer", "should check kube-proxy urls",
+		"[Feature:PerformanceDNS]", "DNS configMap nameserver", "should handle load balancer cleanup finalizer",
 	)
 }
 

@@ -367,6 +367,13 @@ func TestEverybodyListensWhereTheyShould(t *testing.T) {
 	}
 }
 
+// TestProxyTellsItsHealthAtLocalhost too, where upstream's specs and node-problem-detector ask.
+func TestProxyTellsItsHealthAtLocalhost(t *testing.T) {
+	if got := threeServers(t).on(t, "cp1", "curl", "-sS", "-m", "10", "http://localhost:10256/healthz"); !strings.Contains(got, "lastUpdated") {
+		t.Errorf("it says %q", got)
+	}
+}
+
 func holdsKey(text string) bool {
 	return strings.Contains(text, "PRIVATE KEY") || strings.Contains(text, "client-key-data") || strings.Contains(text, "secretbox")
 }
