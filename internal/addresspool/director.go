@@ -42,6 +42,12 @@ type local struct {
 	affinity   bool     // all connections of a client are for one pod
 }
 
+// neighbour is a node to which packets can be passed on.
+type neighbour struct {
+	address netip.Addr
+	unready bool // by its own word, as one that shuts down gives it (ADR 0061)
+}
+
 // target is a node as one Service sees it.
 type target struct {
 	service kubeapi.Key
@@ -70,7 +76,7 @@ type director struct {
 
 	mu       sync.Mutex
 	services kubeapi.Store[local]
-	nodes    kubeapi.Store[netip.Addr]
+	nodes    kubeapi.Store[neighbour]
 	ready    bool // it has heard the API, and then each target
 	checks   map[target]*check
 	last     map[kubeapi.Key][]netip.Addr // the nodes of each Service's route
@@ -136,6 +142,7 @@ func heed[T any](d *director, into *kubeapi.Store[T], read func([]byte) (*T, err
 
 // turn begins the checks that are due, in the group, and returns the routes that those before have found.
 //
+// A node that is not ready gets no packets while another passes: its kube-proxy is about to drop them, and a check would tell that too late.
 // When no node passes, a Service's packets go where they went: pods that terminate still serve, and so do those of a node
 // whose kube-proxy restarts. One that never had a node has no route, and is left to this node's kube-proxy.
 func (d *director) turn(ctx context.Context, group *sync.WaitGroup) (routes []route, ready bool) {
@@ -144,28 +151,37 @@ func (d *director) turn(ctx context.Context, group *sync.WaitGroup) (routes []ro
 	checks, last := map[target]*check{}, map[kubeapi.Key][]netip.Addr{}
 	heard := d.services.Synced && d.nodes.Synced
 	for key, s := range d.services.Known {
-		var passed, before []netip.Addr
+		var passed, leaving, before []netip.Addr
 		for _, n := range d.nodes.Known {
-			t := target{key, netip.AddrPortFrom(*n, s.healthPort)}
-			if checks[t] = d.recheck(ctx, group, t); checks[t].passed {
-				passed = append(passed, *n)
-			}
+			t := target{key, netip.AddrPortFrom(n.address, s.healthPort)}
+			checks[t] = d.recheck(ctx, group, t)
 			heard = heard && checks[t].ended
-			if slices.Contains(d.last[key], *n) {
-				before = append(before, *n)
+			switch {
+			case checks[t].passed && n.unready:
+				leaving = append(leaving, n.address)
+			case checks[t].passed:
+				passed = append(passed, n.address)
+			case slices.Contains(d.last[key], n.address):
+				before = append(before, n.address)
 			}
 		}
-		if len(passed) == 0 {
-			passed = before
-		}
-		if len(passed) > 0 {
-			slices.SortFunc(passed, netip.Addr.Compare)
-			last[key], routes = passed, append(routes, route{*s, passed})
+		if nodes := best(passed, leaving, before); len(nodes) > 0 {
+			last[key], routes = nodes, append(routes, route{*s, nodes})
 		}
 	}
 	d.checks, d.last, d.ready = checks, last, d.ready || heard
 	slices.SortFunc(routes, func(a, b route) int { return a.address.Compare(b.address) })
 	return routes, d.ready
+}
+
+// best is the first of the choices that has a node, sorted.
+func best(choices ...[]netip.Addr) []netip.Addr {
+	for _, nodes := range choices {
+		if len(nodes) > 0 {
+			return slices.SortedFunc(slices.Values(nodes), netip.Addr.Compare)
+		}
+	}
+	return nil
 }
 
 // recheck asks t if it is time to. Nobody waits for that: a node that is dead takes a second to say nothing.
@@ -253,11 +269,13 @@ func (p Place) readLocal(object []byte) (*local, error) {
 	return s, nil
 }
 
-// readNode keeps a node's address, if that is a neighbour's: a kubelet may say what it likes there.
-func (p Place) readNode(object []byte) (*netip.Addr, error) {
+// readNode keeps nothing of a node whose address is no neighbour's: a kubelet may say what it likes there.
+func (p Place) readNode(object []byte) (*neighbour, error) {
+	type condition struct{ Type, Status string }
 	var from struct {
 		Status struct {
-			Addresses []struct{ Type, Address string }
+			Addresses  []struct{ Type, Address string }
+			Conditions []condition
 		}
 	}
 	if err := json.Unmarshal(object, &from); err != nil {
@@ -265,7 +283,7 @@ func (p Place) readNode(object []byte) (*netip.Addr, error) {
 	}
 	for _, has := range from.Status.Addresses {
 		if a := parse(has.Address); has.Type == "InternalIP" && p.Nodes.Contains(a) && !slices.Contains(p.Addresses, a) {
-			return &a, nil
+			return &neighbour{a, slices.Contains(from.Status.Conditions, condition{"Ready", "False"})}, nil
 		}
 	}
 	return nil, nil

@@ -173,6 +173,22 @@ func TestStandbyIsReady(t *testing.T) {
 	})
 }
 
+// TestShutdownIsSeenAtOnce, also by a standby, which may be the next holder in a moment.
+func TestShutdownIsSeenAtOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t, map[string]answer{"12": hasPod, "13": hasPod}).hear()
+		ready := func(status string) {
+			w.tell(nodesPath, kubeapi.Put, "12", strings.Replace(fmt.Sprintf(nodeAt, "192.0.2.12"), `]}`, `],"conditions":[{"type":"Ready","status":"`+status+`"}]}`, 1))
+		}
+		ready("Unknown")
+		w.expect(t, 0, "12 13", "the API alone has lost sight of a node")
+		ready("False")
+		w.expect(t, 0, "13", "a node has said that it is not ready")
+		w.change(func() { w.replies["13"] = hasNoPod })
+		w.expect(t, standby*checkEvery, "12", "it alone has a pod")
+	})
+}
+
 // TestManyTargetsAreAskedLessOften: whoever may make Services cannot keep the holder busy by that.
 func TestManyTargetsAreAskedLessOften(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

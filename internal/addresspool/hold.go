@@ -79,7 +79,7 @@ func (p Place) router() vrrp.Config {
 	}
 }
 
-// Hold has this node hold the addresses in its turn until ctx ends, and gives them up then. From api it hears which Services
+// Hold has this node hold the addresses in its turn until ctx ends, and hands them over then, in a second at most. From api it hears which Services
 // want their packets at the nodes of their pods. What fails is logged once, and tried again.
 func (p Place) Hold(ctx context.Context, api Follower, repeaters vrrp.Repeaters, log *slog.Logger) {
 	for told := ""; ctx.Err() == nil; pause.For(ctx, look) {
@@ -132,7 +132,18 @@ func (p Place) takePart(ctx context.Context, api Follower, repeaters vrrp.Repeat
 	for _, d := range directors {
 		watching.Go(func() { d.run(ctx, api) })
 	}
-	return runner.Run(ctx)
+	return runAndHandOver(ctx, runner)
+}
+
+// runAndHandOver keeps the addresses after ctx has ended until another node has them: that waits for its turn, a fifth of a second or so.
+func runAndHandOver(ctx context.Context, runner *vrrp.Runner) error {
+	running, end := context.WithCancel(context.WithoutCancel(ctx))
+	defer end()
+	defer context.AfterFunc(ctx, func() {
+		runner.Offer()
+		end()
+	})()
+	return runner.Run(running)
 }
 
 // keepRank has the router take part as this node's fitness has it, until ctx ends.

@@ -286,6 +286,26 @@ func TestRealHolders(t *testing.T) {
 	}
 }
 
+// TestRealHolderWaitsForItsHeir, which lets those of greater priorities go first.
+func TestRealHolderWaitsForItsHeir(t *testing.T) {
+	const skew = interval * (256 - 101) / 256
+	sw := testnet.New(t)
+	s := &site{t: t, all: []netip.Addr{netip.MustParseAddr("10.77.0.100")}}
+	s.join(sw.Machine("holder", "10.77.0.11/24"), Place{Own: netip.MustParseAddr("10.77.0.11"), Priority: 200})
+	first := s.holder()
+	s.join(sw.Machine("heir", "10.77.0.12/24"), Place{Own: netip.MustParseAddr("10.77.0.12"), Priority: 101})
+	begin := time.Now()
+	if err := s.holding[first].Process.Signal(syscall.SIGTERM); err != nil {
+		t.Fatal(err)
+	}
+	for slices.Contains(s.holders(), first) && time.Since(begin) < 10*time.Second {
+		pause.For(t.Context(), 10*time.Millisecond)
+	}
+	if kept := time.Since(begin); kept < skew || s.holder() == first {
+		t.Errorf("it has kept the addresses for %v, and the other waits for %v", kept, skew)
+	}
+}
+
 // TestRealTryRoutes: doctor finds no fault with a kernel on which the other tests pass.
 func TestRealTryRoutes(t *testing.T) {
 	if err := TryRoutes(t.Context(), append(pool(1), parse("fd77::100"))); err != nil {

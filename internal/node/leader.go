@@ -197,11 +197,12 @@ func (a *Agent) yieldLeases(ctx context.Context) {
 	all.Wait()
 }
 
-// stopComponents ends the balancer last: requests that are under way pass through it,
-// and an API server that stops in order needs a moment to send its clients away.
+// stopComponents ends the balancer late: requests that are under way pass through it,
+// and an API server that stops in order needs a moment to send its clients away. flanneld is the last: the balancer
+// may hold the addresses of Services, and where flanneld does WireGuard's part their packets pass through it.
 func (a *Agent) stopComponents(ctx context.Context) error {
 	defer a.dropAddresses()
-	return errors.Join(a.supervisor.Stop(ctx, "endpoint"), a.supervisor.Stop(ctx))
+	return errors.Join(a.supervisor.Stop(ctx, "endpoint", "flannel"), a.supervisor.Stop(ctx, "flannel"), a.supervisor.Stop(ctx))
 }
 
 // yieldAPI has the balancers of all servers and workers send the clients of this one's API server

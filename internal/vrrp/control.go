@@ -113,6 +113,16 @@ func (r *Runner) Move(ctx context.Context, to netip.Addr) error {
 	}
 }
 
+// Offer is Move to whichever router of Anybody takes the addresses, for one that is about to end. It returns when another
+// has them, after two intervals when none wants them, and at once when they are not here.
+func (r *Runner) Offer() {
+	done := make(chan struct{}, 1)
+	r.command(func(now time.Time) []action {
+		return r.router.resign(now, netip.Addr{}, func(netip.Addr, error) { done <- struct{}{} })
+	})
+	<-done
+}
+
 // setPriority changes the priority, or the health. An active router says so at
 // once: healthy backups pre-empt an impaired one, and where there is none the
 // addresses stay.

@@ -99,4 +99,11 @@ func TestWireGuard(t *testing.T) {
 			t.Errorf("in the end: %s", got)
 		}
 	}
+	t.Run("the tunnel outlasts who may hold the addresses of Services", func(t *testing.T) {
+		l.run(t, "lab", "reboot", "w1")
+		log := l.run(t, "logs", "w1", "agent")
+		if _, later, _ := strings.Cut(log, `"component stopped" component=endpoint`); !strings.Contains(later, `"component stopped" component=flannel`) {
+			t.Errorf("flanneld does not stop after the balancer:\n%s", log)
+		}
+	})
 }
