@@ -54,6 +54,14 @@ func lossScenes() []scene {
 		}, state: cluster.StateNoQuorum, want: []string{
 			"critical no-quorum", "critical node-unreachable cp1", "critical node-unreachable cp2", "warning node-unreachable w1",
 		}},
+		{name: "one of three is lost, and the etcd of another hangs", change: func(w *world) {
+			w.lose("cp1")
+			w.silence("cp2")
+			w.follow("", 6, "cp3")
+			w.blockServer("cp2")
+			w.blockServer("cp3")
+			w.phase("cp2", "failing", "etcd")
+		}, state: cluster.StateNoQuorum, want: []string{"critical no-quorum", "critical node-unreachable cp1", "critical etcd-down cp2"}},
 		{name: "the last of three restarted alone", change: func(w *world) {
 			w.lose("cp1", "cp2")
 			w.silence("cp3") // etcd serves nobody before it has joined

@@ -142,7 +142,7 @@ func (v *view) neverStarted(m member) cluster.Finding {
 }
 
 // silent is a member that does not answer. One that ends again and again is
-// found as a component; one that runs and lacks a quorum cannot answer.
+// found as a component; one that starts and lacks a quorum cannot answer.
 func (v *view) silent(m member) []cluster.Finding {
 	r := v.report(m.node)
 	phase := phaseOf(*r.Status, etcd)

@@ -158,7 +158,7 @@ func randomWorld(t *testing.T, seed uint64) *world {
 			happenToNode(r, report)
 		case 1:
 			c := &report.Status.Components[r.IntN(len(report.Status.Components))]
-			c.Phase = []string{"waiting", "starting", "ready", "backoff", "stopping", "stopped"}[r.IntN(6)]
+			c.Phase = []string{"waiting", "starting", "ready", "failing", "backoff", "stopping", "stopped"}[r.IntN(7)]
 		default:
 			happenToEtcd(r, w, report.Status)
 		}

@@ -58,7 +58,7 @@ type NodeStatus struct {
 // ComponentStatus is one program of a node.
 type ComponentStatus struct {
 	Name string `json:"name"`
-	// Phase is waiting, starting, ready, backoff, stopping or stopped.
+	// Phase is waiting, starting, ready, failing (it was ready, and runs), backoff, stopping or stopped.
 	Phase    string    `json:"phase"`
 	PID      int       `json:"pid,omitempty"` // in the machine's own numbering
 	Since    time.Time `json:"since"`         // of the phase

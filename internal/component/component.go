@@ -210,8 +210,10 @@ type Component struct {
 	Dirs   []string // made with mode 0700 before the start
 	// Ready probes the live program; nil error means it does its work now.
 	Ready func(context.Context) error
-	// Liveness is for a program that answers Ready without asking anybody: if it does not, it hangs, and is started anew (ADR 0072).
-	Liveness    bool
+	// Live is a probe that the program answers without asking anybody, where Ready is none.
+	Live func(context.Context) error
+	// HangsAfter is after what silence to such a probe it is started anew; 0: never (ADR 0072).
+	HangsAfter  time.Duration
 	StopTimeout time.Duration // between SIGTERM and SIGKILL
 	// Trust is what the program has read of authorities when it started, and does
 	// not read again; empty while there is one of each kind.

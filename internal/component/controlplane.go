@@ -24,9 +24,37 @@ func apiserver(m Machine) Component {
 	if s.HasMember(m.Node) {
 		after, group = []string{"etcd"}, 0
 	}
+	return Component{
+		Name:  "kube-apiserver",
+		Path:  m.bin("kube-apiserver"),
+		Nice:  beforePods,
+		Group: group,
+		Args:  slices.Concat(apiserverArgs(m), tolerations(s.Spec.Kubernetes.NodeLifecycle), featureGates(m)),
+		Heap:  largeHeap(),
+		After: after,
+		// Etcd waits 7 s for the watches of an API server before it ends.
+		With: after,
+		Files: []File{
+			config("authentication.yaml", []byte(authenticationConfig)),
+			config("admission.yaml", admissionConfig(s.Spec.Kubernetes.PodSecurity)),
+			config("audit.yaml", []byte(auditPolicy)),
+		},
+		Dirs:  []string{LogDir},
+		Ready: httpsReady(httpsURL(m.Node.Address, PortAPIServer)+"/readyz", pki("ca.crt")),
+		// Priority and fairness lets this path pass its queues, but none below it.
+		Live:       httpsReady(httpsURL(m.Node.Address, PortAPIServer)+"/livez?exclude=etcd", pki("ca.crt")),
+		HangsAfter: longSilence,
+		// It takes no new requests meanwhile, and mostly ends within 1.5 s. Who has connected as it
+		// stopped is told to try again until it ends, and keeps it from ending.
+		StopTimeout: 3 * time.Second,
+	}
+}
+
+func apiserverArgs(m Machine) []string {
+	s := m.Spec
 	keys := apiserverEtcdFiles(s)
 	audit, audits := auditLogs(m.Share)
-	args := []string{
+	return []string{
 		"--bind-address=" + m.Node.Address,
 		"--advertise-address=" + m.Node.Address,
 		"--secure-port=" + strconv.Itoa(PortAPIServer),
@@ -77,27 +105,6 @@ func apiserver(m Machine) Component {
 		// Else its watches never end, and its stop lasts until it is killed.
 		"--shutdown-watch-termination-grace-period=1s",
 		"--profiling=false",
-	}
-	return Component{
-		Name:  "kube-apiserver",
-		Path:  m.bin("kube-apiserver"),
-		Nice:  beforePods,
-		Group: group,
-		Args:  slices.Concat(args, tolerations(s.Spec.Kubernetes.NodeLifecycle), featureGates(m)),
-		Heap:  largeHeap(),
-		After: after,
-		// Etcd waits 7 s for the watches of an API server before it ends.
-		With: after,
-		Files: []File{
-			config("authentication.yaml", []byte(authenticationConfig)),
-			config("admission.yaml", admissionConfig(s.Spec.Kubernetes.PodSecurity)),
-			config("audit.yaml", []byte(auditPolicy)),
-		},
-		Dirs:  []string{LogDir},
-		Ready: httpsReady(httpsURL(m.Node.Address, PortAPIServer)+"/readyz", pki("ca.crt")),
-		// It takes no new requests meanwhile, and mostly ends within 1.5 s. Who has connected as it
-		// stopped is told to try again until it ends, and keeps it from ending.
-		StopTimeout: 3 * time.Second,
 	}
 }
 
@@ -155,7 +162,7 @@ func controllerManager(m Machine) Component {
 		Heap:        largeHeap(),
 		After:       []string{"kube-apiserver", "endpoint"},
 		Ready:       httpsReady("https://127.0.0.1:10257/healthz", pki("ca.crt")),
-		Liveness:    true,
+		HangsAfter:  shortSilence,
 		StopTimeout: 10 * time.Second,
 		Hostname:    m.Node.Name,
 	}
@@ -179,7 +186,7 @@ func scheduler(m Machine) Component {
 		Heap:        largeHeap(),
 		After:       []string{"kube-apiserver", "endpoint"},
 		Ready:       httpsReady("https://127.0.0.1:10259/readyz", pki("ca.crt")),
-		Liveness:    true,
+		HangsAfter:  shortSilence,
 		StopTimeout: 10 * time.Second,
 		Hostname:    m.Node.Name,
 	}

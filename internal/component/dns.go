@@ -44,7 +44,7 @@ func coredns(m Machine) Component {
 			config(CustomDNS+"/~none.override", []byte(besideThis)),
 		},
 		Ready:       DNSReady(),
-		Liveness:    true,
+		HangsAfter:  shortSilence,
 		StopTimeout: 5 * time.Second,
 	}
 }

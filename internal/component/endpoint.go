@@ -47,10 +47,10 @@ key: %[7]s
 		// It reads its file again but for where it listens, and what the virtual
 		// IP is: then it must be another process. So must that of a kuorum whose
 		// balancer understands another file, or answers otherwise.
-		Env:      append([]string{balancerVersion, "KUORUM_LISTEN=" + m.Node.Address}, vipEnv(m)...),
-		Files:    append(files, file),
-		Ready:    APIReached(),
-		Liveness: true,
+		Env:        append([]string{balancerVersion, "KUORUM_LISTEN=" + m.Node.Address}, vipEnv(m)...),
+		Files:      append(files, file),
+		Ready:      APIReached(),
+		HangsAfter: shortSilence,
 		// After its clients: 0.3 s for their last packets, and two runs of nft.
 		StopTimeout: parting.Longest + 5*time.Second,
 	}

@@ -159,6 +159,8 @@ func etcd(m Machine) Component {
 		},
 		Dirs:        []string{EtcdData},
 		Ready:       httpReady(EtcdMetrics + "/readyz"),
+		Live:        unlessDefragmenting(EtcdData, httpReady(EtcdMetrics+"/livez")), // a read of its own database
+		HangsAfter:  longSilence,
 		StopTimeout: 15 * time.Second,
 		// With a small heap and one of two processors it takes 0.7 times the writes.
 		Busy: true,

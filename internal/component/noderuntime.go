@@ -24,8 +24,8 @@ func containerd(m Machine) Component {
 		Files: append([]File{config("containerd.toml", containerdConfig(m))}, registries(m)...),
 		Dirs:  []string{"/var/lib/containerd", "/etc/cni/net.d"},
 		// Without the sandbox image the first pods would fail and back off.
-		Ready:    both(runtimeReady(ContainerdSocket), fileReady(ImagesFile)),
-		Liveness: true,
+		Ready:      both(runtimeReady(ContainerdSocket), fileReady(ImagesFile)),
+		HangsAfter: shortSilence,
 		// Shims and pods outlive containerd; it has little to finish.
 		StopTimeout: 10 * time.Second,
 		ExactTimers: true,
@@ -163,7 +163,7 @@ func kubelet(m Machine) Component {
 		Files:       []File{config("kubelet.yaml", kubeletConfig(m))},
 		Dirs:        dirs,
 		Ready:       httpReady("http://127.0.0.1:10248/healthz"),
-		Liveness:    true,
+		HangsAfter:  shortSilence,
 		StopTimeout: 10 * time.Second,
 	}
 }
@@ -278,7 +278,7 @@ nftables: {minSyncPeriod: 100ms, syncPeriod: 30s}
 		After:       []string{"endpoint", "kubelet"},
 		Files:       []File{config("kube-proxy.yaml", []byte(text))},
 		Ready:       httpReady(proxyLives(m.Node)),
-		Liveness:    true,
+		HangsAfter:  shortSilence,
 		StopTimeout: 5 * time.Second,
 	}
 }

@@ -45,7 +45,7 @@ func flannel(m Machine) Component {
 		After:       []string{"endpoint"},
 		Files:       []File{config("flannel.json", data)},
 		Ready:       both(httpReady(flannelHealth()), fileReady(SubnetFile)),
-		Liveness:    true,
+		HangsAfter:  shortSilence,
 		StopTimeout: 5 * time.Second,
 	}
 }

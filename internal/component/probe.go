@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"net"
 	"net/http"
 	"os"
@@ -16,6 +17,13 @@ import (
 
 	"kuorum/internal/cri"
 	"kuorum/internal/host"
+)
+
+const (
+	// shortSilence has a program that hangs gone after 24 to 35 s: before Kubernetes takes its node for dead, as a rule.
+	shortSilence = 24 * time.Second
+	// longSilence is for etcd and API servers. Others do their work meanwhile, and what stalls one may stall all of them.
+	longSilence = 80 * time.Second
 )
 
 // httpReady probes url: status 200 is ready. Connections are not kept, so
@@ -97,6 +105,17 @@ func runtimeReady(socket string) func(context.Context) error {
 // both is ready when a and b are.
 func both(a, b func(context.Context) error) func(context.Context) error {
 	return func(ctx context.Context) error { return errors.Join(a(ctx), b(ctx)) }
+}
+
+// unlessDefragmenting passes while the etcd with that data directory writes a new database. It serves no read then, for as long as
+// that takes, and tells so only to those who can wait. It removes the file when it fails, and when it starts.
+func unlessDefragmenting(data string, probe func(context.Context) error) func(context.Context) error {
+	return func(ctx context.Context) error {
+		if copies, _ := fs.Glob(os.DirFS(data), "member/snap/db.tmp.*"); len(copies) > 0 { // the pattern is right
+			return nil
+		}
+		return probe(ctx)
+	}
 }
 
 // fileReady probes that path exists.

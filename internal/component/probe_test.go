@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"testing/fstest"
 	"time"
 
 	"google.golang.org/grpc"
@@ -125,5 +126,19 @@ func TestRuntimeAndFileReady(t *testing.T) {
 	}
 	if err := both(socket, file)(t.Context()); err != nil {
 		t.Errorf("both are there: %v", err)
+	}
+}
+
+// TestDefragmentingIsNoHang: a large database on a slow disk takes minutes.
+func TestDefragmentingIsNoHang(t *testing.T) {
+	silent := func(context.Context) error { return context.DeadlineExceeded }
+	for file, lives := range map[string]bool{"db": false, "db.tmp.2716057": true} {
+		data := t.TempDir()
+		if err := os.CopyFS(data, fstest.MapFS{"member/snap/" + file: {}}); err != nil {
+			t.Fatal(err)
+		}
+		if err := unlessDefragmenting(data, silent)(t.Context()); (err == nil) != lives {
+			t.Errorf("with %s: %v", file, err)
+		}
 	}
 }

@@ -11,6 +11,8 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
+const threeProbes = 3 * livenessTimeout
+
 // scripted answers a letter a probe, and the last one for ever: yes, no, silence, or one that we notice late.
 func scripted(script string) func(context.Context) error {
 	var asked atomic.Int64
@@ -30,7 +32,7 @@ func scripted(script string) func(context.Context) error {
 
 func TestWhatHangsIsStartedAnew(t *testing.T) {
 	f := &fakeSystem{}
-	inBubble(t, f, []Process{{Name: "a", Ready: scripted("ysssy"), Liveness: true}}, func(t *testing.T, s *Supervisor) {
+	inBubble(t, f, []Process{{Name: "a", Ready: scripted("ysssy"), HangsAfter: threeProbes}}, func(t *testing.T, s *Supervisor) {
 		pass(10 * time.Minute)
 		if st := s.States()[0]; st.Phase != PhaseReady || st.Restarts != 1 {
 			t.Errorf("state is %+v", st)
@@ -44,12 +46,14 @@ func TestWhatHangsIsStartedAnew(t *testing.T) {
 func TestWhatIsNoHang(t *testing.T) {
 	const starving = "it waits for a disk"
 	for name, p := range map[string]Process{
-		starving:                       {Ready: scripted("ys"), Liveness: true},
-		"it is not ready, and says so": {Ready: scripted("yn"), Liveness: true},
-		"it answers now and then":      {Ready: scripted("yssnssyssy"), Liveness: true},
-		"it is slow to start":          {Ready: scripted("ns"), Liveness: true},
-		"we are late ourselves":        {Ready: scripted("yl"), Liveness: true},
-		"its probe waits for others":   {Ready: scripted("ys")},
+		starving:                         {Ready: scripted("ys"), HangsAfter: threeProbes},
+		"it is not ready, and says so":   {Ready: scripted("yn"), HangsAfter: threeProbes},
+		"it answers now and then":        {Ready: scripted("yssnssyssy"), HangsAfter: threeProbes},
+		"it is slow to start":            {Ready: scripted("ns"), HangsAfter: threeProbes},
+		"we are late ourselves":          {Ready: scripted("yl"), HangsAfter: threeProbes},
+		"nobody watches it":              {Ready: scripted("ys")},
+		"its readiness waits for others": {Ready: scripted("ys"), Live: scripted("y"), HangsAfter: threeProbes},
+		"it has more time":               {Live: scripted("sssssssssy"), HangsAfter: 10 * livenessTimeout},
 	} {
 		f := &fakeSystem{starving: name == starving}
 		p.Name = "a"

@@ -36,6 +36,8 @@ func (u *unit) probed(ctx context.Context, st State) State {
 	err := u.probe(ctx)
 	phase := PhaseReady
 	switch {
+	case err != nil && st.Phase == PhaseReady:
+		phase, st.Message = PhaseFailing, err.Error()
 	case err != nil:
 		phase, st.Message = PhaseStarting, err.Error()
 	case st.Phase != PhaseWaiting:

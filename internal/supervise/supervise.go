@@ -66,12 +66,14 @@ type Process struct {
 	// next: when that process has ended or could not start, or when Run returns. May be nil.
 	Starting func(context.Context) (over func())
 	// Ready is a live probe: nil when the process does its work now, else
-	// why not. It must return soon after its context is done; it gets 2 s (but see Liveness) and
+	// why not. It must return soon after its context is done; it gets 2 s (but see HangsAfter) and
 	// may run several times at once. A nil Ready means: ready while it runs.
 	Ready func(context.Context) error
-	// Liveness has Ready, which must not be nil, asked every 10 s once the process was ready or is adopted. It is killed
-	// when three probes in a row last until their context ends, after 8 s, unless it is host.Starved. Any earlier error is a sign of life.
-	Liveness bool
+	// HangsAfter, unless it is 0, has the process probed every 10 s once it was ready or is adopted. It is killed when for so long
+	// every probe has lasted until its context ended, after 8 s, unless it is host.Starved. Any earlier error is a sign of life.
+	HangsAfter time.Duration
+	// Live is that probe; nil means Ready, which must not be nil then.
+	Live func(context.Context) error
 	// Ending is called before a process of the unit is asked to end, be it stopped, replaced or restarted, and
 	// gets 3 s for what that should do first. It must return soon after its context is done. May be nil.
 	Ending func(context.Context)
@@ -101,8 +103,9 @@ type Phase string
 // The phases.
 const (
 	PhaseWaiting  Phase = "waiting"  // for others to be ready, or for Run
-	PhaseStarting Phase = "starting" // runs, and its probe does not pass
+	PhaseStarting Phase = "starting" // runs, and its probe has not passed yet
 	PhaseReady    Phase = "ready"
+	PhaseFailing  Phase = "failing" // was ready, and its probe does not pass now; only Probe tells it
 	PhaseBackoff  Phase = "backoff" // ended, or could not start; will be started again
 	PhaseStopping Phase = "stopping"
 	PhaseStopped  Phase = "stopped"

@@ -204,7 +204,7 @@ func TestProbeTellsWhatIsTrueNow(t *testing.T) {
 			t.Errorf("probes took %s, want %s for both at once", d, probeTimeout)
 		}
 		for _, st := range got[:2] {
-			if st.Phase != PhaseStarting || !strings.Contains(st.Message, "no answer") || !st.Since.Equal(time.Now()) {
+			if st.Phase != PhaseFailing || !strings.Contains(st.Message, "no answer") || !st.Since.Equal(time.Now()) {
 				t.Errorf("state is %+v", st)
 			}
 		}

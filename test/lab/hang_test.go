@@ -4,6 +4,7 @@ package lab_test
 
 import (
 	"fmt"
+	"slices"
 	"strconv"
 	"sync"
 	"testing"
@@ -25,23 +26,24 @@ func TestWhatHangsComesBack(t *testing.T) {
 	type process struct{ node, name string }
 	frozen := map[process]int{{adopter, "coredns"}: l.pids(t, adopter)["coredns"]}
 	for name, pid := range l.pids(t, holder) {
-		if name != "etcd" && name != "kube-apiserver" {
-			frozen[process{holder, name}] = pid
-		}
+		frozen[process{holder, name}] = pid
 	}
 	for p, pid := range frozen {
 		l.on(t, p.node, "kill", "-STOP", strconv.Itoa(pid))
 		defer l.tryOn(t, p.node, "kill", "-CONT", strconv.Itoa(pid)) // if the test fails
 	}
 	l.run(t, "fault", "kill", adopter+"/agent")
-	for p, pid := range frozen {
-		patiently(t, time.Minute, func() error {
-			if l.pids(t, p.node)[p.name] == pid {
-				return fmt.Errorf("%s of %s hangs on", p.name, p.node)
+	allBackBut := func(spared ...string) error {
+		now := map[string]map[string]int{holder: l.pids(t, holder), adopter: l.pids(t, adopter)}
+		for p, pid := range frozen {
+			if hangs := now[p.node][p.name] == pid; hangs != slices.Contains(spared, p.name) {
+				return fmt.Errorf("%s of %s hangs on: %t, while %q are to", p.name, p.node, hangs, spared)
 			}
-			return nil
-		})
+		}
+		return nil
 	}
+	patiently(t, time.Minute, func() error { return allBackBut("etcd", "kube-apiserver") })
+	patiently(t, 90*time.Second, func() error { return allBackBut() })
 	unwall()
 	l.awaitReady(t)
 	l.holder(t, others("")...)
