@@ -11,6 +11,7 @@ import (
 	"net"
 	"net/http"
 	"os"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -52,7 +53,7 @@ func httpsReady(url, ca string) func(context.Context) error {
 }
 
 // connectPatience is well below the time after which a program counts as silent. It is the kernel that takes
-// connections, so where none is made a firewall is to blame, and to end the program would mend nothing.
+// connections, so where none is made a firewall is to blame, and to end the program would mend nothing; but see queueFull.
 const connectPatience = 3 * time.Second
 
 func httpProbe(url string, transport *http.Transport) func(context.Context) error {
@@ -64,6 +65,9 @@ func httpProbe(url string, transport *http.Transport) func(context.Context) erro
 			return err
 		}
 		resp, err := client.Do(req)
+		for ctx.Err() == nil && queueFull(err) {
+			resp, err = client.Do(req)
+		}
 		if err != nil {
 			return err
 		}
@@ -74,6 +78,18 @@ func httpProbe(url string, transport *http.Transport) func(context.Context) erro
 		}
 		return err
 	}
+}
+
+// queueFull tells that no connection was made while others wait to be accepted at that port. That is the program's own doing:
+// clients of one that stands still fill its queue, and the kernel takes no more.
+func queueFull(err error) bool {
+	dial, ok := errors.AsType[*net.OpError](err)
+	if !ok || dial.Op != "dial" || !dial.Timeout() {
+		return false
+	}
+	to, ok := dial.Addr.(*net.TCPAddr)
+	listeners, _ := host.Listeners() // what cannot be seen is not held against it
+	return ok && slices.ContainsFunc(listeners, func(l host.Listener) bool { return l.Waiting > 0 && int(l.Address.Port()) == to.Port })
 }
 
 // failing keeps the lines of a Kubernetes /readyz answer that say what fails.

@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 	"testing/fstest"
 	"time"
@@ -82,6 +83,33 @@ func TestHTTPSReady(t *testing.T) {
 	}
 	if err := httpsReady(server.URL, other)(t.Context()); err == nil {
 		t.Error("a server of another authority is ready")
+	}
+}
+
+// TestFullQueueIsSilence: the balancers of some fifty nodes fill that of an API server before it counts as hanging.
+func TestFullQueueIsSilence(t *testing.T) {
+	t.Parallel()
+	ln, err := net.ListenTCP("tcp4", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer ln.Close()
+	raw, err := ln.SyscallConn()
+	if err != nil {
+		t.Fatal(err)
+	}
+	if closed := raw.Control(func(fd uintptr) { err = syscall.Listen(int(fd), 0) }); closed != nil || err != nil { // room for one
+		t.Fatal(closed, err)
+	}
+	first, err := net.Dial("tcp", ln.Addr().String())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = first.Close() }()
+	ctx, cancel := context.WithTimeout(t.Context(), connectPatience+time.Second)
+	defer cancel()
+	if err := httpReady("http://" + ln.Addr().String())(ctx); err == nil || ctx.Err() == nil {
+		t.Errorf("the probe has ended before its time: %v", err)
 	}
 }
 

@@ -48,6 +48,7 @@ func TryListen(ctx context.Context, network, address string) error {
 type Listener struct {
 	Network string         // "tcp" or "udp"
 	Address netip.AddrPort // 0.0.0.0 or :: for every address
+	Waiting int            // connections of TCP that the kernel has made, and the program has not accepted
 }
 
 // Listeners lists the ports of this network namespace that are held, from
@@ -82,12 +83,19 @@ func parseListeners(network string, data []byte) []Listener {
 	var found []Listener
 	for line := range strings.Lines(string(data)) {
 		fields := strings.Fields(line)
-		if len(fields) < 4 || fields[3] != want {
+		if len(fields) < 5 || fields[3] != want {
 			continue
 		}
-		if address, ok := parseProcAddress(fields[1]); ok {
-			found = append(found, Listener{Network: network, Address: address})
+		address, ok := parseProcAddress(fields[1])
+		if !ok {
+			continue
 		}
+		l := Listener{Network: network, Address: address}
+		_, queue, _ := strings.Cut(fields[4], ":")
+		if n, err := strconv.ParseInt(queue, 16, 32); err == nil && network == "tcp" {
+			l.Waiting = int(n)
+		}
+		found = append(found, l)
 	}
 	return found
 }
