@@ -175,7 +175,7 @@ func TestExternalFiles(t *testing.T) {
 // TestStruckNodeOnlyVotes: others have taken the place of a node that was removed, but for its vote.
 func TestStruckNodeOnlyVotes(t *testing.T) {
 	a := &Agent{options: Options{struck: true}}
-	for _, p := range a.holdBack([]supervise.Process{{Name: "etcd"}, {Name: "containerd"}, {Name: "endpoint"}, {Name: "kubelet"}}) {
+	for _, p := range a.holdBack([]supervise.Process{{Name: "etcd"}, {Name: "containerd"}, {Name: "flannel"}, {Name: "endpoint"}, {Name: "kubelet"}}) {
 		kept := p.May != nil && p.May(t.Context()) != nil
 		if want := p.Name == "endpoint" || p.Name == "kubelet"; kept != want {
 			t.Errorf("%s is held back: %v", p.Name, kept)

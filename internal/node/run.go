@@ -160,7 +160,7 @@ const (
 	podsEnd = 5 * time.Second
 )
 
-// endPods ends what shutDownPods has left of them, or all where the node has not withdrawn, at once. They have DNS until then; containerd clears up after them.
+// endPods ends what shutDownPods has left of them, or all where the node has not withdrawn, at once. They have their network until then; containerd clears up after them.
 func (a *Agent) endPods(ctx context.Context) error {
 	if err := a.supervisor.Stop(ctx, servesPods()...); err != nil { // kubelet would start them again
 		return err
@@ -185,7 +185,7 @@ func (a *Agent) endPods(ctx context.Context) error {
 }
 
 // servesPods are the components that pods need until they have ended.
-func servesPods() []string { return []string{"containerd", "coredns"} }
+func servesPods() []string { return []string{"containerd", "coredns", "flannel"} }
 
 // await returns when it is so, or after that time, or when ctx ends.
 func await(ctx context.Context, most time.Duration, so func() bool) {
