@@ -65,13 +65,13 @@ type IPv6 struct {
 // ConnectsPods see Spec.ConnectsPods.
 func (n Network) ConnectsPods() bool { return n.Backend != backendNone }
 
-// IPv6Beside is the address on whose link the node at that address must have its own of IPv6: flannel takes both of one link.
-// It is empty where any link will do.
-func (n Network) IPv6Beside(address string) string {
-	if !n.ConnectsPods() {
-		return ""
+// IPv6Beside is the address on whose link the node at that address must have its own of IPv6: flannel takes both of one link, and
+// virtual addresses are held there. vip is the API's of IPv6, or zero. It is empty where any link will do.
+func (n Network) IPv6Beside(address string, vip netip.Addr) string {
+	if n.ConnectsPods() || vip.IsValid() || slices.ContainsFunc(n.LoadBalancers.Pool(), netip.Addr.Is6) {
+		return address
 	}
-	return address
+	return ""
 }
 
 // DualStack tells whether pods and Services have addresses of both families.

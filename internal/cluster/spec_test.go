@@ -87,6 +87,26 @@ func TestDNSServiceIP(t *testing.T) {
 	}
 }
 
+// TestIPv6Beside: neighbours find a virtual address only on the link that has it, whoever connects the pods.
+func TestIPv6Beside(t *testing.T) {
+	const own = "192.0.2.11"
+	for name, c := range map[string]struct {
+		backend, pool string
+		vip           netip.Addr
+		want          string
+	}{
+		"flannel":              {backend: BackendVXLAN, pool: "192.0.2.100", want: own},
+		"somebody else's":      {backend: backendNone, pool: "192.0.2.100"},
+		"with the API's":       {backend: backendNone, pool: "192.0.2.100", vip: netip.MustParseAddr("2001:db8::fe"), want: own},
+		"with one of Services": {backend: backendNone, pool: "2001:db8::100", want: own},
+	} {
+		n := Network{Backend: c.backend, LoadBalancers: LoadBalancers{Addresses: []string{c.pool}}}
+		if got := n.IPv6Beside(own, c.vip); got != c.want {
+			t.Errorf("%s: got %q, want %q", name, got, c.want)
+		}
+	}
+}
+
 func TestNodesByRoleAndName(t *testing.T) {
 	a, b, c := Node{Name: "a", Role: RoleWorker}, Node{Name: "b", Role: RoleServer}, Node{Name: "c", Role: RoleWorker}
 	s := &Spec{Spec: Body{Nodes: []Node{a, b, c}}}

@@ -19,31 +19,31 @@ type wiring struct {
 	routes []host.Route
 }
 
-// FitsNetwork is nil if this machine, at that address of its own, can run pods in a cluster's network. What does not fit is a
+// FitsNetwork is nil if this machine can be that node in a cluster's network; vip is the API's virtual IP of IPv6, or zero. What does not fit is a
 // *cluster.Problem with ExitRefused that names the field of cluster.yaml, or the problem that Backend finds. Nothing is changed.
-func FitsNetwork(n cluster.Network, address string) error {
-	w, err := lookAtWiring(n, address)
-	if err != nil {
-		return fmt.Errorf("cannot compare this machine's network with the cluster's: %w", err)
+func FitsNetwork(n cluster.Network, node cluster.Node, vip netip.Addr) error {
+	if err := ownsNone(append(n.LoadBalancers.Pool(), vip)); err != nil {
+		return err
 	}
-	return cmp.Or(w.fits(n), FirstProblem(Backend(n)))
-}
-
-// FitsVIPv6 is like FitsNetwork, for a machine that runs no pods and is to hold the virtual IP of IPv6.
-func FitsVIPv6(n cluster.Network, address string) error {
-	w, err := lookAtWiring(n, address)
-	if err != nil {
-		return fmt.Errorf("cannot compare this machine's network with the cluster's: %w", err)
+	holdsVIP := node.Role == cluster.RoleBalancer && vip.IsValid()
+	if !node.Role.RunsPods() && !holdsVIP {
+		return nil
 	}
-	if !w.ipv6 {
+	w, err := lookAtWiring(n, node.Address, vip)
+	switch {
+	case err != nil:
+		return fmt.Errorf("cannot compare this machine's network with the cluster's: %w", err)
+	case node.Role.RunsPods():
+		return cmp.Or(w.fits(n), FirstProblem(Backend(n)))
+	case !w.ipv6:
 		return w.lacksIPv6(n, "it could not answer at spec.endpoint.vip.ipv6, which balancers hold in turns")
 	}
 	return nil
 }
 
-// OwnsNone is nil if none of a cluster's virtual addresses of IPv6 is this machine's own, which cluster.yaml cannot tell. Else
+// ownsNone is nil if none of a cluster's virtual addresses of IPv6 is this machine's own, which cluster.yaml cannot tell. Else
 // it is a *cluster.Problem with ExitRefused.
-func OwnsNone(virtual []netip.Addr) error {
+func ownsNone(virtual []netip.Addr) error {
 	for _, a := range virtual {
 		if !a.Is6() {
 			continue
@@ -70,7 +70,7 @@ func Backend(n cluster.Network) []Check {
 	return []Check{vxlan(host.TryVXLAN())}
 }
 
-func lookAtWiring(n cluster.Network, address string) (w wiring, err error) {
+func lookAtWiring(n cluster.Network, address string, vip netip.Addr) (w wiring, err error) {
 	own, err := netip.ParseAddr(address)
 	if err != nil {
 		return w, err
@@ -84,7 +84,7 @@ func lookAtWiring(n cluster.Network, address string) (w wiring, err error) {
 	}
 	w.mtu = link.MTU
 	if nodes, none := netip.ParsePrefix(n.IPv6.Nodes); none == nil {
-		second, err := host.AddressIn(nodes, n.IPv6Beside(address))
+		second, err := host.AddressIn(nodes, n.IPv6Beside(address, vip))
 		if err != nil {
 			return w, err
 		}

@@ -2,6 +2,7 @@ package doctor
 
 import (
 	"errors"
+	"fmt"
 	"net/netip"
 	"strings"
 	"testing"
@@ -50,10 +51,30 @@ func TestWiringFits(t *testing.T) {
 // TestOwnsNone takes the one address of IPv6 that every machine has.
 func TestOwnsNone(t *testing.T) {
 	others := []netip.Addr{{}, netip.MustParseAddr("192.0.2.1"), netip.MustParseAddr("2001:db8::1")}
-	if err := OwnsNone(others); err != nil {
+	if err := ownsNone(others); err != nil {
 		t.Error(err)
 	}
-	if err := OwnsNone(append(others, netip.IPv6Loopback())); err == nil || !strings.Contains(err.Error(), "::1 is this machine's own") {
+	if err := ownsNone(append(others, netip.IPv6Loopback())); err == nil || !strings.Contains(err.Error(), "::1 is this machine's own") {
 		t.Errorf("got %v", err)
+	}
+}
+
+// TestBalancerNeedsIPv6 only for a virtual IP of that. The loopback stands for its link.
+func TestBalancerNeedsIPv6(t *testing.T) {
+	vip := netip.MustParseAddr("2001:db8::fe")
+	for _, c := range []struct {
+		role        cluster.Role
+		vip         netip.Addr
+		nodes, says string
+	}{
+		{cluster.RoleBalancer, vip, "2001:db8::/64", "this machine has no address in 2001:db8::/64 on lo"},
+		{cluster.RoleBalancer, vip, "::/64", "<nil>"},
+		{cluster.RoleBalancer, netip.Addr{}, "2001:db8::/64", "<nil>"},
+		{cluster.RoleEtcd, vip, "2001:db8::/64", "<nil>"},
+	} {
+		n := cluster.Network{IPv6: cluster.IPv6{Nodes: c.nodes}}
+		if err := FitsNetwork(n, cluster.Node{Role: c.role, Address: "127.0.0.1"}, c.vip); !strings.HasPrefix(fmt.Sprint(err), c.says) {
+			t.Errorf("%+v: %v", c, err)
+		}
 	}
 }

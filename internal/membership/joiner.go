@@ -121,7 +121,7 @@ func (j *Joiner) checkWays(ctx context.Context) error {
 	if err := j.askPatiently(ctx, b.nonce, silentFor); err != nil {
 		return err
 	}
-	if err := j.plan.fits(j.Node); err != nil {
+	if err := doctor.FitsNetwork(j.plan.Network, j.Node, j.plan.VIPv6); err != nil {
 		return err
 	}
 	return reachAll(ctx, j.Node.Role, j.plan, restartPatience)

@@ -19,7 +19,6 @@ import (
 	"kuorum/internal/agent"
 	"kuorum/internal/cluster"
 	"kuorum/internal/component"
-	"kuorum/internal/doctor"
 	"kuorum/internal/pause"
 )
 
@@ -354,18 +353,4 @@ func (s *Service) noStrayVoter(ctx context.Context, spec *cluster.Spec, node clu
 		}
 	}
 	return err
-}
-
-// fits is nil if this machine's network lets it be that node.
-func (p Plan) fits(n cluster.Node) error {
-	if err := doctor.OwnsNone(append(p.Network.LoadBalancers.Pool(), p.VIPv6)); err != nil {
-		return err
-	}
-	switch {
-	case n.Role.RunsPods():
-		return doctor.FitsNetwork(p.Network, n.Address)
-	case n.Role == cluster.RoleBalancer && p.VIPv6.IsValid():
-		return doctor.FitsVIPv6(p.Network, n.Address)
-	}
-	return nil
 }

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"net/netip"
 	"strings"
 	"syscall"
 	"testing"
@@ -185,25 +184,4 @@ func TestAllTakePart(t *testing.T) {
 	}
 	voters[0].Healthy = false
 	wants(t, allTakePart(voters, server("cp2")), cluster.ExitRefused, "missing: cp1: ")
-}
-
-// TestBalancerNeedsIPv6 only for a virtual IP of that. The loopback stands for its link.
-func TestBalancerNeedsIPv6(t *testing.T) {
-	vip := netip.MustParseAddr("2001:db8::fe")
-	for _, c := range []struct {
-		role        cluster.Role
-		vip         netip.Addr
-		nodes, says string
-	}{
-		{cluster.RoleBalancer, vip, "2001:db8::/64", "this machine has no address in 2001:db8::/64 on lo"},
-		{cluster.RoleBalancer, vip, "::/64", "<nil>"},
-		{cluster.RoleBalancer, netip.Addr{}, "2001:db8::/64", "<nil>"},
-		{cluster.RoleEtcd, vip, "2001:db8::/64", "<nil>"},
-	} {
-		plan := Plan{VIPv6: c.vip}
-		plan.Network.IPv6.Nodes = c.nodes
-		if err := plan.fits(cluster.Node{Role: c.role, Address: "127.0.0.1"}); !strings.HasPrefix(fmt.Sprint(err), c.says) {
-			t.Errorf("%+v: %v", c, err)
-		}
-	}
 }

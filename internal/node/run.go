@@ -313,7 +313,7 @@ func secondAddress(spec *cluster.Spec, n cluster.Node) (string, error) {
 	if err != nil {
 		return "", fmt.Errorf("cannot read the nodes' network of IPv6: %w", err)
 	}
-	own, err := host.AddressIn(network, spec.Spec.Network.IPv6Beside(n.Address))
+	own, err := host.AddressIn(network, spec.Spec.Network.IPv6Beside(n.Address, spec.VIPv6()))
 	if err != nil || !own.IsValid() {
 		return "", err
 	}
