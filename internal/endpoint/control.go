@@ -24,7 +24,7 @@ import (
 // the control socket takes POST with the query to=ADDRESS of a peer: 200 when
 // that one holds the virtual IP, else the reason as text. With keep=true the
 // connections with it stay here until they end: the peer was prepared by a POST to
-// its ExpectPath, with from=ADDRESS of this machine.
+// its ExpectPath, with from=ADDRESS of this machine, and noIPv6=true if this has lost that family.
 //
 // ClientsPath of the control socket answers GET with a tickle.List of the virtual
 // IP's clients here, as tickle.Clients.Wait does; the query since=VERSION is what
@@ -147,8 +147,8 @@ func (c Control) Move(ctx context.Context, to string, keep bool) error {
 }
 
 // Expect is a POST to ExpectPath; it fails as Move does.
-func (c Control) Expect(ctx context.Context, from string) error {
-	return c.post(ctx, ExpectPath+"?from="+from, nil)
+func (c Control) Expect(ctx context.Context, from string, noIPv6 bool) error {
+	return c.post(ctx, fmt.Sprintf("%s?from=%s&noIPv6=%t", ExpectPath, from, noIPv6), nil)
 }
 
 // Part is a POST to PartPath: it blocks for parting.Patient at most, and fails as Move does.

@@ -171,7 +171,7 @@ func (k *keeper) expect(r *http.Request) error {
 	if k.router() == nil || k.fronts == nil {
 		return errNoRouter
 	}
-	return k.moves().Expect(time.Now(), from, k.clients.Now())
+	return k.moves().Expect(time.Now(), handover.Former{Address: from, NoIPv6: r.URL.Query().Get("noIPv6") == "true"}, k.clients.Now())
 }
 
 const (

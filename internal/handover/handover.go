@@ -45,12 +45,25 @@ type Place struct {
 	Fronts []netip.AddrPort
 }
 
-// each does something with the address of each family.
+// each does something with the address of each family. One that is switched off here must not cost the other its connections.
 func (p Place) each(do func(netip.Addr) error) (err error) {
 	for _, front := range p.Fronts {
-		err = errors.Join(err, do(front.Addr()))
+		err = errors.Join(err, host.UnlessOff(front.Addr(), do(front.Addr())))
 	}
 	return err
+}
+
+// Former is the neighbour from which the address is to come.
+type Former struct {
+	Address netip.Addr
+	// NoIPv6 tells that it would drop packets of that family. They are not passed on, so the heir resets those clients.
+	NoIPv6 bool
+}
+
+// servedBy is p with only the fronts at which f can go on serving.
+func (p Place) servedBy(f Former) Place {
+	p.Fronts = slices.DeleteFunc(slices.Clone(p.Fronts), func(front netip.AddrPort) bool { return f.NoIPv6 && front.Addr().Is6() })
+	return p
 }
 
 // Holder puts the address on this machine, as vrrp.Holder does.
@@ -113,7 +126,8 @@ func (s *Side) tell(rules string) error {
 // that neither began here nor are among own go to that one, as soon as the address
 // comes from there, and for Window. It blocks for a moment. When it fails the
 // address may come all the same, and the connections end.
-func (s *Side) Expect(now time.Time, from netip.Addr, own []netip.AddrPort) error {
+func (s *Side) Expect(now time.Time, former Former, own []netip.AddrPort) error {
+	from := former.Address
 	s.rules.Lock()
 	defer s.rules.Unlock()
 	if err := s.mayExpect(from); err != nil {
@@ -125,7 +139,7 @@ func (s *Side) Expect(now time.Time, from netip.Addr, own []netip.AddrPort) erro
 	}
 	own = slices.Clone(own)
 	slices.SortFunc(own, netip.AddrPort.Compare)
-	if err := s.tell(without("netdev") + heirRules(s.place, from, mac, slices.Compact(own))); err != nil {
+	if err := s.tell(without("netdev") + heirRules(s.place.servedBy(former), from, mac, slices.Compact(own))); err != nil {
 		// Nft may have been stopped when the kernel had the rules already.
 		return errors.Join(fmt.Errorf("cannot pass packets on to %s: %w", from, err), s.tell(without("netdev")))
 	}

@@ -190,11 +190,11 @@ func TestComesBack(t *testing.T) {
 // little longer after that; or not, when it does not come.
 func TestExpect(t *testing.T) {
 	s, k := newSide()
-	if err := s.Expect(start, former, nil); err != nil || s.For() != former {
+	if err := s.Expect(start, Former{Address: former}, nil); err != nil || s.For() != former {
 		t.Fatalf("passing on to %v, %v", s.For(), err)
 	}
 	k.expect(t, "neighbour", "rules: delete netdev table netdev")
-	if err := s.Expect(start, netip.MustParseAddr("10.0.0.3"), nil); err == nil || s.For() != former {
+	if err := s.Expect(start, Former{Address: netip.MustParseAddr("10.0.0.3")}, nil); err == nil || s.For() != former {
 		t.Errorf("a second one's clients: %v", err)
 	}
 	if s.Tick(start.Add(wait-1), true) {
@@ -207,7 +207,7 @@ func TestExpect(t *testing.T) {
 
 	arrive := func() {
 		t.Helper()
-		if err := errors.Join(s.Expect(start, former, nil), s.Take(), s.Take()); err != nil { // again each second
+		if err := errors.Join(s.Expect(start, Former{Address: former}, nil), s.Take(), s.Take()); err != nil { // again each second
 			t.Fatal(err)
 		}
 		s.Came(start, former)
@@ -223,7 +223,7 @@ func TestExpect(t *testing.T) {
 	if k.failing = ""; !s.Tick(start.Add(Window+grace+interval), false) || s.For().IsValid() {
 		t.Error("never over")
 	}
-	if err := s.Expect(start, former, nil); err == nil || s.For().IsValid() {
+	if err := s.Expect(start, Former{Address: former}, nil); err == nil || s.For().IsValid() {
 		t.Errorf("the holder expects itself: %v", err)
 	}
 	_ = s.GiveUp()
@@ -240,7 +240,7 @@ func TestTakenOver(t *testing.T) {
 	third := netip.MustParseAddr("10.0.0.3")
 	for name, by := range map[string]netip.Addr{"from nobody": {}, "from a third": third} {
 		s, _ := newSide()
-		if err := errors.Join(s.Expect(start, former, nil), s.Take()); err != nil {
+		if err := errors.Join(s.Expect(start, Former{Address: former}, nil), s.Take()); err != nil {
 			t.Fatal(err)
 		}
 		s.Came(start.Add(time.Second), by)
@@ -249,7 +249,7 @@ func TestTakenOver(t *testing.T) {
 		}
 	}
 	s, _ := newSide() // given back to the first, which dies: its clients of old are still passed on to it
-	_ = errors.Join(s.Expect(start, former, nil), s.Take())
+	_ = errors.Join(s.Expect(start, Former{Address: former}, nil), s.Take())
 	s.Came(start, former)
 	s.Offer()
 	_ = errors.Join(s.GiveUp(), s.Take())
@@ -263,7 +263,7 @@ func TestTakenOver(t *testing.T) {
 // moment, nothing is passed on.
 func TestNothingIsLeft(t *testing.T) {
 	s, _ := newSide()
-	if err := errors.Join(s.Expect(start, former, nil), s.Take()); err != nil {
+	if err := errors.Join(s.Expect(start, Former{Address: former}, nil), s.Take()); err != nil {
 		t.Fatal(err)
 	}
 	s.Came(start, former)
@@ -280,7 +280,7 @@ func TestCannotExpect(t *testing.T) {
 	for _, failing := range []string{"neighbour", "rules: delete netdev table netdev"} {
 		s, k := newSide()
 		k.failing = failing
-		if err := s.Expect(start, former, nil); err == nil || s.For().IsValid() {
+		if err := s.Expect(start, Former{Address: former}, nil); err == nil || s.For().IsValid() {
 			t.Errorf("%s fails: passing: %t, %v", failing, s.For().IsValid(), err)
 		}
 	}
@@ -288,13 +288,13 @@ func TestCannotExpect(t *testing.T) {
 
 func TestCloseCleans(t *testing.T) {
 	s, k := newSide()
-	_ = s.Expect(start, former, nil)
+	_ = s.Expect(start, Former{Address: former}, nil)
 	k.since()
 	if err := s.Close(); err != nil || s.For().IsValid() || s.Tick(start.Add(time.Hour), false) {
 		t.Errorf("passing: %t, %v", s.For().IsValid(), err)
 	}
 	k.expect(t, "rules: delete netdev", "unroute", "rules: delete arp delete inet")
-	if err := s.Expect(start, former, nil); err == nil || k.since() != nil {
+	if err := s.Expect(start, Former{Address: former}, nil); err == nil || k.since() != nil {
 		t.Errorf("after the end: %v", err)
 	}
 	s.Offer()
@@ -340,7 +340,7 @@ func TestOwnOnce(t *testing.T) {
 	s.load = func(_ context.Context, rules string) error { loaded = rules; return nil }
 	client := netip.MustParseAddrPort("10.0.0.7:40000")
 	own := []netip.AddrPort{client, netip.MustParseAddrPort("10.0.0.6:40000"), client}
-	if err := s.Expect(start, former, own); err != nil {
+	if err := s.Expect(start, Former{Address: former}, own); err != nil {
 		t.Fatal(err)
 	}
 	k.since()

@@ -55,13 +55,16 @@ func side(args []string) error {
 		return err
 	}
 	go func() { _ = testnet.Echo(ln) }() // for as long as the process lasts
+	former := netip.MustParseAddr(args[2])
 	orders := map[string]func() error{
-		"take":   func() error { return errors.Join(s.Take(), s.Announce()) },
-		"expect": func() error { return s.Expect(time.Now(), netip.MustParseAddr(args[2]), nil) },
-		"stay":   func() error { s.Offer(); return s.GiveUp() },
-		"bar":    func() error { s.Bar(); return nil },
-		"unbar":  func() error { s.Unbar(); return nil },
-		"leave":  func() error { s.Leave(); s.Tick(time.Now(), false); return nil },
+		"take":    func() error { return errors.Join(s.Take(), s.Announce()) },
+		"expect":  func() error { return s.Expect(time.Now(), Former{Address: former}, nil) },
+		"expect4": func() error { return s.Expect(time.Now(), Former{Address: former, NoIPv6: true}, nil) },
+		"stay":    func() error { s.Offer(); return s.GiveUp() },
+		"bar":     func() error { s.Bar(); return nil },
+		"unbar":   func() error { s.Unbar(); return nil },
+		"tick":    func() error { s.Tick(time.Now().Add(time.Second), false); return nil },
+		"leave":   func() error { s.Leave(); s.Tick(time.Now(), false); return nil },
 	}
 	for in := bufio.NewScanner(os.Stdin); in.Scan(); {
 		if err := orders[in.Text()](); err != nil {
@@ -86,7 +89,7 @@ func client(args []string) error {
 	return err
 }
 
-// move is two machines, just after the address has gone from one to the other in order.
+// move is two machines, from one of which the address goes to the other in order.
 type move struct {
 	t          *testing.T
 	front      string
@@ -99,6 +102,15 @@ type move struct {
 // inBothFamilies runs a test after a move, with clients of each.
 func inBothFamilies(t *testing.T, test func(move)) {
 	t.Helper()
+	beforeMoves(t, func(m move) {
+		m.pass(m.side, m.heir)
+		test(m)
+	})
+}
+
+// beforeMoves is inBothFamilies while the address is still where it was.
+func beforeMoves(t *testing.T, test func(move)) {
+	t.Helper()
 	for name, front := range map[string]string{"IPv4": front4, "IPv6": front6} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -108,7 +120,6 @@ func inBothFamilies(t *testing.T, test func(move)) {
 			m.say(m.side, "take", "done")
 			m.guest = testnet.Talk(t, m.machine("9").Role("client", front))
 			m.say(m.guest, "hello", "hello")
-			m.pass(m.side, m.heir)
 			test(m)
 		})
 	}
@@ -230,5 +241,17 @@ func TestRealConnectionFollowsTwoMoves(t *testing.T) {
 		if got := link[0].Stats64.Rx.Packets; got == 0 || got > 1000 {
 			m.t.Errorf("a machine of the circle has got %d packets", got)
 		}
+	})
+}
+
+// TestRealFormerWithoutIPv6 keeps its clients of IPv4, and the heir tells the others.
+func TestRealFormerWithoutIPv6(t *testing.T) {
+	beforeMoves(t, func(m move) {
+		m.former.Run("sysctl", "net.ipv6.conf.all.disable_ipv6=1")
+		m.say(m.heir, "expect4", "done")
+		m.say(m.side, "stay", "done")
+		m.say(m.heir, "take", "done")
+		m.say(m.side, "tick", "done")
+		m.say(m.guest, "still", map[string]string{front4: "still", front6: "reset"}[m.front])
 	})
 }

@@ -2,7 +2,6 @@ package host
 
 import (
 	"cmp"
-	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -10,8 +9,6 @@ import (
 	"net"
 	"net/netip"
 	"slices"
-	"strings"
-	"syscall"
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
@@ -36,6 +33,14 @@ func AddAddress(link string, address netip.Addr) error {
 		return fmt.Errorf("cannot put %s on %s: %w", address, link, err)
 	}
 	return nil
+}
+
+// UnlessOff is err, unless that says of an address of IPv6 that the link, or the kernel, has that family switched off.
+func UnlessOff(address netip.Addr, err error) error {
+	if address.Is6() && (errors.Is(err, unix.EACCES) || errors.Is(err, unix.EOPNOTSUPP)) {
+		return nil
+	}
+	return err
 }
 
 // DropAddresses is RemoveAddress for whichever links have them. Those with a network are the machine's own: they stay, which is no error.
@@ -230,29 +235,6 @@ func neighbourFrame(mac net.HardwareAddr, address netip.Addr) []byte {
 		length, []byte{unix.IPPROTO_ICMPV6, 255}, ends, message)
 }
 
-// ListenOn opens a socket, of a network as net.ListenPacket knows them, on one
-// link: what comes by others is not heard, and what is sent goes out there, before
-// all other traffic. Of IPv4's multicast it hears the groups that it joins, and not those
-// of other sockets. It needs the rights of root.
-func ListenOn(ctx context.Context, network, address, link string) (net.PacketConn, error) {
-	const first = 7 // TC_PRIO_CONTROL
-	config := net.ListenConfig{Control: func(_, _ string, c syscall.RawConn) error {
-		var failed error
-		err := c.Control(func(fd uintptr) {
-			failed = errors.Join(unix.BindToDevice(int(fd), link), unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_PRIORITY, first))
-			if strings.HasPrefix(network, "ip4") {
-				failed = errors.Join(failed, unix.SetsockoptInt(int(fd), unix.SOL_IP, unix.IP_MULTICAST_ALL, 0))
-			}
-		})
-		return errors.Join(err, failed)
-	}}
-	conn, err := config.ListenPacket(ctx, network, address)
-	if err != nil {
-		return nil, fmt.Errorf("cannot listen on %s: %w", link, err)
-	}
-	return conn, nil
-}
-
 // Tickler sends bare TCP segments in the name of connections whose socket was on
 // another machine. It may be used by one goroutine at a time; Close it.
 type Tickler struct {
@@ -371,24 +353,4 @@ func (e anyEnd) MatchConntrackFlow(flow *netlink.ConntrackFlow) bool {
 		a, _ := netip.AddrFromSlice(ip)
 		return slices.Contains(e, a.Unmap())
 	})
-}
-
-// Unread tells whether something has come in at a socket that nobody has read. It asks the kernel, since Go's runtime
-// may not have had the time to.
-func Unread(conn net.PacketConn) func() bool {
-	return func() (some bool) {
-		socket, ok := conn.(syscall.Conn)
-		if !ok {
-			return false
-		}
-		raw, err := socket.SyscallConn()
-		if err != nil {
-			return false
-		}
-		_ = raw.Control(func(fd uintptr) { // one that is closed has nothing
-			n, err := unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}, 0) //nolint:gosec // a descriptor
-			some = err == nil && n > 0
-		})
-		return some
-	}
 }

@@ -281,3 +281,46 @@ func parseConnection(answer []byte) (connection, error) {
 	_, err = binary.Decode(slices.Delete(info, 6, 8), binary.NativeEndian, &c.info)
 	return c, err
 }
+
+// ListenOn opens a socket, of a network as net.ListenPacket knows them, on one
+// link: what comes by others is not heard, and what is sent goes out there, before
+// all other traffic. Of IPv4's multicast it hears the groups that it joins, and not those
+// of other sockets. It needs the rights of root.
+func ListenOn(ctx context.Context, network, address, link string) (net.PacketConn, error) {
+	const first = 7 // TC_PRIO_CONTROL
+	config := net.ListenConfig{Control: func(_, _ string, c syscall.RawConn) error {
+		var failed error
+		err := c.Control(func(fd uintptr) {
+			failed = errors.Join(unix.BindToDevice(int(fd), link), unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_PRIORITY, first))
+			if strings.HasPrefix(network, "ip4") {
+				failed = errors.Join(failed, unix.SetsockoptInt(int(fd), unix.SOL_IP, unix.IP_MULTICAST_ALL, 0))
+			}
+		})
+		return errors.Join(err, failed)
+	}}
+	conn, err := config.ListenPacket(ctx, network, address)
+	if err != nil {
+		return nil, fmt.Errorf("cannot listen on %s: %w", link, err)
+	}
+	return conn, nil
+}
+
+// Unread tells whether something has come in at a socket that nobody has read. It asks the kernel, since Go's runtime
+// may not have had the time to.
+func Unread(conn net.PacketConn) func() bool {
+	return func() (some bool) {
+		socket, ok := conn.(syscall.Conn)
+		if !ok {
+			return false
+		}
+		raw, err := socket.SyscallConn()
+		if err != nil {
+			return false
+		}
+		_ = raw.Control(func(fd uintptr) { // one that is closed has nothing
+			n, err := unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}, 0) //nolint:gosec // a descriptor
+			some = err == nil && n > 0
+		})
+		return some
+	}
+}

@@ -25,6 +25,8 @@ type Order struct {
 	To      string `json:"to"` // a node's name
 	// From is the node that has the virtual IP, for whoever is to take it over; only there.
 	From string `json:"from,omitempty"`
+	// NoIPv6 tells that From has lost that family, and can keep no connection of it.
+	NoIPv6 bool `json:"noIPv6,omitempty"`
 }
 
 // Moved is who leads after an Order. A third server may have been quicker: each

@@ -149,7 +149,7 @@ func (a *Agent) restartStandby(r *http.Request, in lease.Order) (nothing, error)
 		return nothing{}, err
 	}
 	if in.Program == lease.VIP {
-		return nothing{}, a.expectVIP(r.Context(), in.From)
+		return nothing{}, a.expectVIP(r.Context(), in)
 	}
 	e, err := a.electionOf(in.Program)
 	if err != nil {
@@ -285,7 +285,7 @@ func (a *Agent) moveVIP(ctx context.Context, balancer endpoint.Control, to strin
 	if !ok || heir.Role != cluster.RoleServer {
 		return &cluster.Problem{What: fmt.Sprintf("%q is no server", to), Exit: cluster.ExitUsage}
 	}
-	order := lease.Order{Program: lease.VIP, To: to, From: a.machine.Node.Name}
+	order := lease.Order{Program: lease.VIP, To: to, From: a.machine.Node.Name, NoIPv6: a.noIPv6.Load()}
 	preparing, cancel := context.WithTimeout(ctx, preparePatience)
 	defer cancel()
 	prepared := a.agents.Call(preparing, heir.Address, lease.StandbyPath, order, nil)
@@ -303,12 +303,12 @@ func (a *Agent) moveVIP(ctx context.Context, balancer endpoint.Control, to strin
 }
 
 // expectVIP prepares this server's balancer for the virtual IP of another server.
-func (a *Agent) expectVIP(ctx context.Context, from string) error {
-	holder, ok := a.spec.Load().Node(from)
+func (a *Agent) expectVIP(ctx context.Context, o lease.Order) error {
+	holder, ok := a.spec.Load().Node(o.From)
 	if !ok || holder.Role != cluster.RoleServer {
-		return &cluster.Problem{What: fmt.Sprintf("%q is no server", from), Exit: cluster.ExitUsage}
+		return &cluster.Problem{What: fmt.Sprintf("%q is no server", o.From), Exit: cluster.ExitUsage}
 	}
-	return balancerControl.Expect(ctx, holder.Address)
+	return balancerControl.Expect(ctx, holder.Address, o.NoIPv6)
 }
 
 // yieldVIP hands the virtual IP over before this server stops, if it is here, to one

@@ -8,7 +8,6 @@ import (
 	"slices"
 	"strings"
 	"sync/atomic"
-	"syscall"
 
 	"kuorum/internal/host"
 )
@@ -93,12 +92,9 @@ func (m machine) Take() error {
 	return errors.Join(m.each(m.addresses, host.AddAddress), m.each(m.excluded, addUnlessOff))
 }
 
-// addUnlessOff does nothing where the link, or the kernel, has the address's family switched off.
+// addUnlessOff does nothing where the link, or the kernel, has IPv6 switched off.
 func addUnlessOff(link string, a netip.Addr) error {
-	if err := host.AddAddress(link, a); !errors.Is(err, syscall.EACCES) && !errors.Is(err, syscall.EOPNOTSUPP) {
-		return err
-	}
-	return nil
+	return host.UnlessOff(a, host.AddAddress(link, a))
 }
 
 // has tells whether the addresses are here.
