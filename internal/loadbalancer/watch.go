@@ -36,11 +36,15 @@ type Watch struct {
 	Here func(netip.Addr) (bool, error)
 	// Reaches is nil when HAProxy reaches an API server.
 	Reaches func(context.Context) error
-	Book    Book
-	Log     *slog.Logger
+	// Reload has keepalived read its file again, if it could hold Router.Second by that, and tells whether it has.
+	Reload func() bool
+	Book   Book
+	Log    *slog.Logger
 
 	tasks chan func(context.Context)
 	once  sync.Once // makes tasks
+
+	due time.Time // of the next Reload, while Router.Second is missing; Run's alone
 
 	yielding sync.Mutex // not mu, which is held while the disk hangs
 	leaving  int        // orders to leave it to others that have not ended
@@ -58,7 +62,7 @@ type Watch struct {
 // addresses of nodes.
 type Handover struct{ From, To netip.Addr }
 
-// Run writes changes down until ctx ends, and does what Do is given.
+// Run writes changes down until ctx ends, keeps the second address with the first, and does what Do is given.
 func (w *Watch) Run(ctx context.Context) {
 	var group sync.WaitGroup
 	defer group.Wait()
@@ -66,6 +70,7 @@ func (w *Watch) Run(ctx context.Context) {
 	defer tick.Stop()
 	problem := ""
 	for {
+		w.keepSecond(time.Now())
 		err := errors.Join(w.look(ctx), w.write())
 		if err != nil && err.Error() != problem && ctx.Err() == nil {
 			w.Log.Error("who holds the virtual IP is not written down, will try again", "error", err)
@@ -82,6 +87,37 @@ func (w *Watch) Run(ctx context.Context) {
 		case <-tick.C:
 		}
 	}
+}
+
+const (
+	// secondLate is for keepalived, which adds one address after the other, and for the agent to notice that IPv6 has gone.
+	secondLate = 2 * time.Second
+	// reloadRest is between two tries.
+	reloadRest = 10 * time.Second
+)
+
+// keepSecond reloads a keepalived that has the first address without the second. It adds them once, as it
+// takes over, and does not try again when IPv6 is back; a reload adds what is missing, and ends no connection.
+func (w *Watch) keepSecond(now time.Time) {
+	switch {
+	case !w.lacksSecond():
+		w.due = time.Time{}
+	case w.due.IsZero():
+		w.due = now.Add(secondLate)
+	case !now.Before(w.due) && w.Reload():
+		w.due = now.Add(reloadRest)
+		w.Log.Warn("keepalived lacks a virtual IP, and is reloaded", "address", w.Router.Second)
+	}
+}
+
+// lacksSecond is false where the kernel does not tell: look says so.
+func (w *Watch) lacksSecond() bool {
+	if !w.Router.Second.IsValid() {
+		return false
+	}
+	first, _ := w.Here(w.Router.Address)
+	second, err := w.Here(w.Router.Second)
+	return first && !second && err == nil
 }
 
 // Do has Run do something, which must end with the context that it is given. The error is

@@ -239,3 +239,35 @@ func TestOrderEndsWhileTheDiskHangs(t *testing.T) {
 		t.Errorf("keepalived is told %s: %v", m.yields(t), err)
 	}
 }
+
+// TestSecondAddressIsKept: keepalived is reloaded when that can help, and not all the time.
+func TestSecondAddressIsKept(t *testing.T) {
+	second := netip.MustParseAddr("2001:db8::fe")
+	for name, c := range map[string]struct {
+		first, second bool
+		ipv6From      int   // seconds, as the next
+		want          []int // reloads
+	}{
+		"a backup":            {},
+		"a holder of both":    {first: true, second: true},
+		"it lacks the second": {first: true, want: []int{2, 12}},
+		"IPv6 comes back":     {first: true, ipv6From: 15, want: []int{15}},
+	} {
+		m, at := newMachine(t), 0
+		var got []int
+		m.Router.Second = second
+		m.Here = func(a netip.Addr) (bool, error) { return a == second && c.second || a != second && c.first, nil }
+		m.Reload = func() bool {
+			if at >= c.ipv6From {
+				got = append(got, at)
+			}
+			return at >= c.ipv6From
+		}
+		for ; at < 20; at++ {
+			m.keepSecond(time.Unix(int64(at), 0))
+		}
+		if !slices.Equal(got, c.want) {
+			t.Errorf("%s: reloads after %v s, want %v", name, got, c.want)
+		}
+	}
+}

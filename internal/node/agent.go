@@ -113,7 +113,7 @@ func NewAgent(options Options, disk membership.Disk, api *agent.Server) (*Agent,
 		startOver: make(chan component.InitialCluster, 1), reread: make(chan struct{}, 1), api: api, patience: partingPatience,
 		book: history.NewBook(historyFile, component.VIPHistory, machine.Node.Name), loaded: map[string]string{},
 	}
-	if a.vip, err = watchVIP(options, latest); err != nil {
+	if a.vip, err = a.watchVIP(latest); err != nil {
 		return nil, err
 	}
 	have, err := host.Addresses()

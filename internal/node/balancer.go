@@ -11,6 +11,7 @@ import (
 	"os/exec"
 	"slices"
 	"sync"
+	"syscall"
 	"time"
 
 	"kuorum/internal/agent"
@@ -34,13 +35,17 @@ import (
 const rememberedVIP = 200
 
 // watchVIP is the watch of a balancer; nil on any other node.
-func watchVIP(options Options, m component.Machine) (*loadbalancer.Watch, error) {
+func (a *Agent) watchVIP(m component.Machine) (*loadbalancer.Watch, error) {
 	if m.Node.Role != cluster.RoleBalancer {
 		return nil, nil //nolint:nilnil // there is none, and that is no error
 	}
 	w := &loadbalancer.Watch{
 		Router: component.Router(m), Here: hasAddress, Reaches: loadbalancer.ReachesAPI,
-		Book: ledger.New[cluster.VIPChange](component.VIPHistory, rememberedVIP), Log: options.Log,
+		Book: ledger.New[cluster.VIPChange](component.VIPHistory, rememberedVIP), Log: a.options.Log,
+		Reload: func() bool {
+			pid, _ := a.supervisor.Runs("keepalived")
+			return !a.noIPv6.Load() && a.supervisor.Signal("keepalived", pid, syscall.SIGHUP)
+		},
 	}
 	return w, w.Settle()
 }

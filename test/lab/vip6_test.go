@@ -38,13 +38,10 @@ func TestVirtualIPv6ByMulticast(t *testing.T) {
 	if r := try(t, "-c", l.name, "status"); !strings.Contains(r.out, "198.18.0.254, "+virtualIPv6+"\n") {
 		t.Errorf("the status does not name both:\n%s", r.out)
 	}
-	watch := func(of string) []string {
-		return throughVIP(l, "cp2", "--server=https://"+net.JoinHostPort(virtualIPv6, "6443"), "get", "--raw", "/api/v1/"+of+"?watch=true")
-	}
 	t.Run("a move past a higher priority keeps connections", func(t *testing.T) {
 		_, end := l.underWrites(t, "six")
 		defer end()
-		if err := untilSaid(t, watch("configmaps"), "", "ADDED", func() { l.run(t, "leader", "move", "vip", "cp3") }); err != nil {
+		if err := untilSaid(t, l.watchAt("cp2", virtualIPv6, "configmaps"), "", "ADDED", func() { l.run(t, "leader", "move", "vip", "cp3") }); err != nil {
 			t.Error(err)
 		}
 		if holder := l.answersAtBoth(t, "cp2", all...); holder != "cp3" {
@@ -52,29 +49,15 @@ func TestVirtualIPv6ByMulticast(t *testing.T) {
 		}
 	})
 	t.Run("who only listens hears of a frozen holder", func(t *testing.T) {
-		var frozen time.Time
-		err := untilSaid(t, watch("namespaces"), "", "ADDED", func() {
+		l.endsSilentWatch(t, "cp2", func() {
 			pause := l.fault(t, "pause", "cp3")
 			t.Cleanup(func() { l.run(t, "fault", "heal", pause.ID) })
-			frozen = time.Now()
 		})
-		if took := time.Since(frozen); took > 10*time.Second { // its own timers take half a minute
-			t.Errorf("the watch has ended after %v: %v", took, err)
-		}
-		t.Logf("the watch has ended after %v", time.Since(frozen).Round(time.Millisecond))
 		l.answersAtBoth(t, "cp2", "cp1", "cp2")
 	})
 	l.awaitReady(t)
 	t.Run("keepalived takes over, and is taken over from", l.besideKeepalived)
-	t.Run("a holder without IPv6 yields", func(t *testing.T) {
-		holder := l.holder(t, all...)
-		l.on(t, holder, "sysctl", "net.ipv6.conf.eth0.disable_ipv6=1")
-		l.answersAtBoth(t, others(holder)[0], others(holder)...)
-		l.awaitCause(t, "family-missing "+holder)
-		if r := try(t, "-c", l.name, "leader", "move", "vip", holder); r.code != 5 || !strings.Contains(r.talk, "spec.network.ipv6.nodes") {
-			t.Errorf("a move back ends with %d: %s", r.code, r.talk)
-		}
-	})
+	t.Run("a holder without IPv6 yields", l.losesIPv6)
 	t.Run("IPv4 stays when nobody has IPv6", func(t *testing.T) {
 		for _, name := range all {
 			l.on(t, name, "sysctl", "net.ipv6.conf.eth0.disable_ipv6=1")
@@ -88,6 +71,43 @@ func TestVirtualIPv6ByMulticast(t *testing.T) {
 			t.Error(err)
 		}
 	})
+}
+
+// watchAt is the command by which a machine watches something at one of the virtual IPs.
+func (l *lab) watchAt(client, address, resource string) []string {
+	return throughVIP(l, client, "--server=https://"+net.JoinHostPort(address, "6443"), "get", "--raw", "/api/v1/"+resource+"?watch=true")
+}
+
+// endsSilentWatch wants a client of IPv6 that only listens to notice harm sooner than by its own timers, which take half a minute.
+func (l *lab) endsSilentWatch(t *testing.T, client string, harm func()) {
+	t.Helper()
+	var harmed time.Time
+	err := untilSaid(t, l.watchAt(client, virtualIPv6, "namespaces"), "", "ADDED", func() {
+		harm()
+		harmed = time.Now()
+	})
+	if took := time.Since(harmed); took > 10*time.Second {
+		t.Errorf("the watch has ended after %v: %v", took, err)
+	}
+	t.Logf("the watch has ended after %v", time.Since(harmed).Round(time.Millisecond))
+}
+
+// losesIPv6 switches that off at the holder. Its clients of IPv4 keep their connections, the others are told.
+// They are on cp3: the heir is cp2, and connections that begin there survive no move.
+func (l *lab) losesIPv6(t *testing.T) {
+	l.run(t, "leader", "move", "vip", "cp1")
+	_, end := l.underWrites(t, "four")
+	if err := untilSaid(t, l.watchAt("cp3", virtualIP, "configmaps"), "", "ADDED", func() {
+		l.endsSilentWatch(t, "cp3", func() { l.on(t, "cp1", "sysctl", "net.ipv6.conf.all.disable_ipv6=1") })
+	}); err != nil {
+		t.Error(err)
+	}
+	end()
+	l.answersAtBoth(t, "cp2", "cp2", "cp3")
+	l.awaitCause(t, "family-missing cp1")
+	if r := try(t, "-c", l.name, "leader", "move", "vip", "cp1"); r.code != 5 || !strings.Contains(r.talk, "spec.network.ipv6.nodes") {
+		t.Errorf("a move back ends with %d: %s", r.code, r.talk)
+	}
 }
 
 // foreignRouter runs keepalived as the cluster's virtual router.
@@ -134,11 +154,15 @@ func TestVirtualIPv6OfBalancers(t *testing.T) {
 	l.run(t, "leader", "move", "vip", heir)
 	l.answersAtBoth(t, "cp1", balancers()...)
 
+	own := strings.Fields(l.on(t, heir, "ip", "-brief", "address", "show", "to", "2001:2::c612:0/112"))[2]
 	l.on(t, heir, "sysctl", "net.ipv6.conf.eth0.disable_ipv6=1")
 	l.answersAtBoth(t, "cp1", first)
 	l.awaitCause(t, "family-missing "+heir)
 	l.run(t, "lab", "stop", "--power", first) // IPv4 is better than nothing
 	eventually(t, 10*time.Second, func() error { return l.ask(t, "cp1") })
+
+	l.on(t, heir, "sh", "-c", "sysctl net.ipv6.conf.eth0.disable_ipv6=0 && ip address add "+own+" dev eth0")
+	l.answersAtBoth(t, "cp1", heir)
 }
 
 // answersAtBoth waits until one of some machines has both addresses and the others have neither, and until the API answers
