@@ -47,6 +47,23 @@ func WriteFileOf(uid, gid int, path string, data []byte, mode fs.FileMode) error
 	return syncDir(dir)
 }
 
+// Replaceable is nil if WriteFile could write path, as far as can be told without a change.
+func Replaceable(path string) error {
+	var stat unix.Statx_t
+	if unix.Statx(unix.AT_FDCWD, path, unix.AT_SYMLINK_NOFOLLOW, 0, &stat) == nil && stat.Attributes&unix.STATX_ATTR_MOUNT_ROOT != 0 {
+		return fmt.Errorf("cannot replace %s: it is mounted by itself, without its directory", path)
+	}
+	dir := filepath.Dir(path)
+	err := unix.Access(dir, unix.W_OK)
+	if errors.Is(err, fs.ErrNotExist) && dir != path {
+		return Replaceable(dir)
+	}
+	if err != nil {
+		return fmt.Errorf("cannot write to %s: %w", dir, err)
+	}
+	return nil
+}
+
 // temporary begins the names of the files that become path.
 func temporary(path string) string { return ".tmp-" + filepath.Base(path) + "-" }
 

@@ -4,6 +4,7 @@ package kubeconfig
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
 	"os"
@@ -60,6 +61,18 @@ func Find(env func(string) string, home func(user string) (string, error)) (File
 	}
 	k.Path = filepath.Join(dir, ".kube", "config")
 	return k, nil
+}
+
+// Check is nil if the file can be read and written, or made, as far as can be told without a change.
+func (k File) Check() error {
+	if _, err := load(k.Path); err != nil && !errors.Is(err, os.ErrNotExist) {
+		return fmt.Errorf("cannot read %s: %w", k.Path, err)
+	}
+	target, err := k.target()
+	if err != nil {
+		return err
+	}
+	return cmp.Or(host.Replaceable(target), host.Replaceable(k.Path+".lock"))
 }
 
 // Merge puts the current cluster, user and context of the kubeconfig at path
@@ -149,9 +162,10 @@ func special(path string) bool {
 }
 
 // Remove takes the entries of that name out of the file and nothing else; a
-// file that does not exist holds none, nor does a device.
+// file that does not exist holds none, nor does a device. One that holds none need not be writable.
 func (k File) Remove(name string) error {
-	if _, err := os.Stat(k.Path); errors.Is(err, os.ErrNotExist) || special(k.Path) {
+	config, err := load(k.Path)
+	if errors.Is(err, os.ErrNotExist) || special(k.Path) || err == nil && !config.names(name) {
 		return nil
 	}
 	return k.modify(func(config tree) {
@@ -217,13 +231,22 @@ func (k File) makeDir(dir string) error {
 	return nil
 }
 
-func (k File) write(data []byte) error {
+// target is the file that a link leads to.
+func (k File) target() (string, error) {
 	target, err := filepath.EvalSymlinks(k.Path)
 	if link, broken := os.Readlink(k.Path); err != nil && broken == nil {
-		return fmt.Errorf("cannot write %s: it leads to %s, which cannot be reached: %w", k.Path, link, err)
+		return "", fmt.Errorf("cannot write %s: it leads to %s, which cannot be reached: %w", k.Path, link, err)
 	}
 	if err != nil {
 		target = k.Path // it does not exist yet
+	}
+	return target, nil
+}
+
+func (k File) write(data []byte) error {
+	target, err := k.target()
+	if err != nil {
+		return err
 	}
 	owner := k
 	if info, err := os.Stat(target); err == nil {

@@ -2,6 +2,7 @@ package kubeconfig
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -224,4 +225,9 @@ func scalar(text string) *yaml.Node {
 // mapping has a key, a value and so on.
 func mapping(pairs ...*yaml.Node) *yaml.Node {
 	return &yaml.Node{Kind: yaml.MappingNode, Content: pairs}
+}
+
+// names tells whether an entry has that name, or the current context.
+func (t tree) names(name string) bool {
+	return t.current() == name || cmp.Or(t.get(clusters, name), t.get(users, name), t.get(contexts, name)) != nil
 }

@@ -59,6 +59,21 @@ func TestDownWithABadKubeconfig(t *testing.T) {
 	}
 }
 
+// TestDownAfterAFailedMerge: a kubeconfig that could not be changed then need not be now.
+func TestDownAfterAFailedMerge(t *testing.T) {
+	s, l := testLab(t)
+	own := newKubeconfig(t)
+	if err := errors.Join(os.WriteFile(own.Path, []byte("kind: Config\n"), 0o600), os.WriteFile(own.Path+".lock", nil, 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	if (&Up{lab: l, KubeconfigFile: own}).merge(t.Context()) == nil {
+		t.Fatal("it was merged in spite of the lock")
+	}
+	if err := takeDown(t, s, own, 0); err != nil {
+		t.Error(err)
+	}
+}
+
 // TestDownCleansAllKubeconfigs: who brings a lab up as root may remove it by sudo.
 func TestDownCleansAllKubeconfigs(t *testing.T) {
 	for name, before := range map[string]func(Store, *Lab) error{

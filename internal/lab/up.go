@@ -99,7 +99,23 @@ func (u *Up) check(ctx context.Context) error {
 	if err := checkHost(ctx, u.Store.Root, u.Spec, l); err != nil {
 		return err
 	}
+	if err := u.checkKubeconfig(); err != nil {
+		return err
+	}
 	return u.take(l)
+}
+
+func (u *Up) checkKubeconfig() error {
+	if u.KubeconfigFile.Path == "" {
+		return nil
+	}
+	if err := u.KubeconfigFile.Check(); err != nil {
+		return &cluster.Problem{
+			What: "cannot merge the cluster into your kubeconfig", Err: err,
+			Do: "name another one with KUBECONFIG=FILE, or add --no-kubeconfig: kuorum kubectl needs none", Exit: cluster.ExitRefused,
+		}
+	}
+	return nil
 }
 
 // take locks the lab, unless a directory of somebody else's is in its place: with the lock beside it down would remove that.

@@ -165,6 +165,26 @@ func TestPortTaken(t *testing.T) {
 	}
 }
 
+// TestKubeconfigOfNoUse is refused before anything is made. Jobs of CI get theirs on a volume that is read-only.
+func TestKubeconfigOfNoUse(t *testing.T) {
+	for spoil, says := range map[string]string{
+		"mount --bind -o ro $DIR $DIR":                              "read-only file system",
+		"touch $KUBECONFIG && mount --bind $KUBECONFIG $KUBECONFIG": "mounted by itself",
+		"ln -s nowhere $KUBECONFIG":                                 "cannot be reached",
+		"echo '{' >$KUBECONFIG":                                     "cannot read",
+	} {
+		dir := t.TempDir()
+		cmd := exec.CommandContext(t.Context(), "unshare", "--mount", "sh", "-c", spoil+` && exec "$0" up unmerged --servers 1`, tests.binary)
+		cmd.Env = append(tests.environ(), "DIR="+dir, "KUBECONFIG="+filepath.Join(dir, "config"))
+		if r := finish(t, cmd); r.code != 5 || !strings.Contains(r.talk, says) || !strings.Contains(r.talk, "--no-kubeconfig") {
+			t.Errorf("after %s: code %d: %s", spoil, r.code, r.talk)
+		}
+		if left, _ := filepath.Glob(filepath.Join(tests.dir, "labs/unmerged*")); len(left) > 0 {
+			t.Fatalf("after %s it left %v", spoil, left)
+		}
+	}
+}
+
 const customCluster = `apiVersion: kuorum.dev/v1alpha1
 kind: Cluster
 metadata: {name: custom}
