@@ -303,9 +303,7 @@ func (m MachineStatus) copyImages(ctx context.Context, to MachineStatus) error {
 	if err := m.images(ctx, nil, &list, "list", "--quiet", fmt.Sprintf("labels.%q==pinned", pinned)); err != nil {
 		return err
 	}
-	names := slices.DeleteFunc(strings.Fields(list.String()), func(name string) bool {
-		return name == component.PauseImage || strings.HasPrefix(name, "sha256:") // each machine makes these itself
-	})
+	names := toCopy(strings.Fields(list.String()))
 	if len(names) == 0 {
 		return nil
 	}
@@ -315,4 +313,13 @@ func (m MachineStatus) copyImages(ctx context.Context, to MachineStatus) error {
 		exported <- errors.Join(m.images(ctx, nil, write, append([]string{"export", "--local", "-"}, names...)...), write.Close())
 	}()
 	return errors.Join(to.importImages(ctx, read, names), read.Close(), <-exported)
+}
+
+// toCopy leaves out the names that each machine makes itself, and a short one beside its full one: kubelet
+// knows the full one only, which may be of a later import, and would lead to the older image after the copy.
+func toCopy(names []string) []string {
+	return slices.DeleteFunc(slices.Clone(names), func(name string) bool {
+		full := FullImageName(name)
+		return name == component.PauseImage || strings.HasPrefix(name, "sha256:") || full != name && slices.Contains(names, full)
+	})
 }

@@ -156,6 +156,14 @@ func TestCheckImageCutAnywhere(t *testing.T) {
 	}
 }
 
+// TestLaterImportIsCopied: an OCI archive has left a short name, and one of docker has renewed the full one since.
+func TestLaterImportIsCopied(t *testing.T) {
+	got := toCopy([]string{"app:1", "docker.io/library/app:1", "other:1", "sha256:0123"})
+	if want := []string{"docker.io/library/app:1", "other:1"}; !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
 // FuzzCheckImage: nothing that is accepted holds a blob that lies.
 func FuzzCheckImage(f *testing.F) {
 	whole := archive(f, "index.json", ociSays, blob("layer"), "layer")
