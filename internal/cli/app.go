@@ -25,10 +25,11 @@ const defaultState = "/var/lib/kuorum"
 
 // app is what all commands share.
 type app struct {
-	process Process
-	context context.Context // ends with ^C
-	cluster string          // --cluster
-	quiet   bool
+	process    Process
+	context    context.Context  // ends with ^C
+	interrupts chan<- os.Signal // ends context
+	cluster    string           // --cluster
+	quiet      bool
 }
 
 const examples = `  kuorum design                  which cluster suits you, and why

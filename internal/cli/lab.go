@@ -276,14 +276,10 @@ func (a *app) inMachine(ctx context.Context, l *lab.Lab, name string, argv []str
 	if err != nil {
 		return err
 	}
-	// ^C is for the program inside, which shares our terminal: we take it and do nothing, since
-	// what we ignored it would ignore as well.
 	own, end := context.WithCancel(context.WithoutCancel(ctx))
 	defer end()
 	defer context.AfterFunc(a.context, end)() // SIGTERM is for both
-	signal.Reset(os.Interrupt)
-	signal.Notify(make(chan os.Signal, 1), os.Interrupt)
-	defer signal.Reset(os.Interrupt)
+	defer a.leaveInterrupts()()
 	keepRunning()
 	restore := host.KeepTerminal(in)
 	err = m.Console(own, argv, []string{"TERM=" + a.process.Env("TERM"), "LANG=" + a.process.Env("LANG"), "KUBECONFIG=" + lab.MachineKubeconfig}, lab.Streams{In: in, Out: a.process.Out, Err: a.process.Err})
@@ -292,6 +288,20 @@ func (a *app) inMachine(ctx context.Context, l *lab.Lab, name string, argv []str
 		restore()
 	}
 	return err
+}
+
+// leaveInterrupts has ^C be for a program that shares our terminal, until takeBack. We take it and do nothing, since
+// what we ignored it would ignore as well.
+func (a *app) leaveInterrupts() (takeBack func()) {
+	unheeded := make(chan os.Signal, 1)
+	signal.Reset(os.Interrupt)
+	signal.Notify(unheeded, os.Interrupt)
+	return func() {
+		if a.context.Err() == nil { // else it is the second one, see Main
+			signal.Notify(a.interrupts, os.Interrupt)
+		}
+		signal.Stop(unheeded)
+	}
 }
 
 // keepRunning has this process, and what it starts on a machine, ignore ^Z and what stops a job in the background, for good.

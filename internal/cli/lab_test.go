@@ -1,8 +1,12 @@
 package cli
 
 import (
+	"os"
+	"os/signal"
 	"strconv"
+	"syscall"
 	"testing"
+	"time"
 
 	"kuorum/internal/cluster"
 	"kuorum/internal/lab"
@@ -29,5 +33,22 @@ func TestQuorumInDoubt(t *testing.T) {
 		if got := inDoubt(status, voters, "0"); got != want {
 			t.Errorf("%s: %t", machines, got)
 		}
+	}
+}
+
+// TestInterruptsComeBack: lab add goes on after the join on its machine, and ^C is to say what is left to do.
+func TestInterruptsComeBack(t *testing.T) {
+	interrupts := make(chan os.Signal, 1)
+	signal.Notify(interrupts, os.Interrupt)
+	defer signal.Stop(interrupts)
+	a := &app{context: t.Context(), interrupts: interrupts}
+	a.leaveInterrupts()()
+	if err := syscall.Kill(os.Getpid(), syscall.SIGINT); err != nil {
+		t.Fatal(err)
+	}
+	select {
+	case <-interrupts:
+	case <-time.After(time.Minute):
+		t.Error("nobody has heard it")
 	}
 }

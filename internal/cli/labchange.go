@@ -27,6 +27,7 @@ type labAddition struct {
 	dryRun  bool
 	token   membership.NewToken
 	there   bool // the machine is in the lab already
+	joined  bool
 }
 
 func (a *app) labAdd() *cobra.Command {
@@ -77,14 +78,21 @@ func (n *labAddition) run(ctx context.Context) error {
 		{Name: "kuorum join, on " + n.node.Name, Do: n.join},
 	}
 	if n.node.Role.RunsPods() {
-		steps = append(steps, step.Step{Name: "copy imported images", Do: n.copyImages})
+		steps = append(steps, step.Step{Name: "copy imported images", Do: func(ctx context.Context) error { return l.CopyImages(ctx, n.node.Name) }})
 	}
 	if n.dryRun {
 		return n.app.printSteps(steps)
 	}
 	ctx, cancel := context.WithTimeout(ctx, n.timeout)
 	defer cancel()
-	return step.Run(ctx, steps, n.app.newProgress())
+	err = step.Run(ctx, steps, n.app.newProgress())
+	if err == nil || !n.joined {
+		return err
+	}
+	return &cluster.Problem{
+		What: n.node.Name + " has joined, and lacks the imported images", Err: err,
+		Do: "kuorum image import FILE...", Exit: cluster.ExitDegraded, GoesOn: true,
+	}
 }
 
 // place finds out whether the machine can be added. One that is in the lab and is no node was left by a run that was
@@ -151,7 +159,8 @@ func (n *labAddition) addMachine(ctx context.Context) (err error) {
 
 func (n *labAddition) join(ctx context.Context) error {
 	err := n.app.joinOnMachine(ctx, n.lab, n.node, n.token)
-	if err == nil || n.there { // a machine that was there may have data of its own
+	n.joined = err == nil
+	if n.joined || n.there { // a machine that was there may have data of its own
 		return err
 	}
 	if n.isNode() { // its member may vote: the disk is the cluster's
@@ -164,13 +173,6 @@ func (n *labAddition) join(ctx context.Context) error {
 	undo, cancel := context.WithTimeout(context.WithoutCancel(ctx), 30*time.Second)
 	defer cancel()
 	return errors.Join(err, n.lab.RemoveMachine(undo, n.node.Name))
-}
-
-func (n *labAddition) copyImages(ctx context.Context) error {
-	if err := n.lab.CopyImages(ctx, n.node.Name); err != nil {
-		return &cluster.Problem{What: n.node.Name + " has joined, and lacks the imported images", Err: err, Do: "kuorum image import FILE...", Exit: cluster.ExitDegraded}
-	}
-	return nil
 }
 
 // isNode tells whether the new machine has been given a node's files.

@@ -49,7 +49,7 @@ func Main(p Process) int {
 		signal.Stop(interrupts) // the second one has its usual effect
 		cancel(errInterrupted)
 	}()
-	a := &app{process: p, context: ctx}
+	a := &app{process: p, context: ctx, interrupts: interrupts}
 	if filepath.Base(p.Args[0]) == component.PolicyPlugin {
 		return a.policyPlugin()
 	}
