@@ -11,7 +11,6 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
-	"syscall"
 	"time"
 
 	"github.com/flannel-io/flannel/pkg/backend"
@@ -73,7 +72,7 @@ func (d *daemon) run(ctx context.Context) error {
 			version, err = d.listNodes(ctx, "0")
 			return err
 		}},
-		{"refuse packets for pods that are gone", func(context.Context) error { return d.refuseStray(pods.Lease()) }},
+		{"refuse packets that have no way to their pod", func(context.Context) error { return keepLastResorts(d.network, pods.Lease()) }},
 		{"write the nftables rules", func(ctx context.Context) error {
 			d.lease.Store(pods.Lease())
 			return d.writeRules(ctx)
@@ -116,7 +115,7 @@ func (d *daemon) keep(ctx context.Context, l *lease.Lease, over <-chan struct{})
 		case <-over:
 			err = errors.New("the backend stopped by itself")
 		case <-look.C:
-			err = d.mend(ways)
+			err = errors.Join(keepLastResorts(d.network, l), d.mend(ways))
 		case <-tick.C:
 			err = d.checkLease(ctx, l)
 		}
@@ -240,34 +239,6 @@ func (d *daemon) register(ctx context.Context) (backend.Network, error) {
 		return nil, err
 	}
 	return b.RegisterNetwork(ctx, new(sync.WaitGroup), d.network)
-}
-
-// refuseStray has who sends to a pod that is gone hear so at once. Each pod has a route of its own; without one its packets
-// would leave by the default route, and their sender wait for minutes. Upstream calls it a blackhole route. An earlier range
-// of this node's may be another one's now.
-func (d *daemon) refuseStray(l *lease.Lease) error {
-	own := []*net.IPNet{l.Subnet.ToIPNet()}
-	if d.network.EnableIPv6 {
-		own = append(own, l.IPv6Subnet.ToIPNet())
-	}
-	refused, err := netlink.RouteListFiltered(netlink.FAMILY_ALL, &netlink.Route{Type: syscall.RTN_UNREACHABLE, Priority: lastResort}, netlink.RT_FILTER_TYPE|netlink.RT_FILTER_PRIORITY)
-	if err != nil && !errors.Is(err, netlink.ErrDumpInterrupted) {
-		return fmt.Errorf("cannot see which packets are refused: %w", err)
-	}
-	for _, old := range refused {
-		if slices.ContainsFunc(own, func(n *net.IPNet) bool { return old.Dst != nil && n.String() == old.Dst.String() }) {
-			continue
-		}
-		if err := netlink.RouteDel(&old); err != nil && !errors.Is(err, syscall.ESRCH) {
-			return fmt.Errorf("cannot let packets for %s pass: %w", old.Dst, err)
-		}
-	}
-	for _, subnet := range own {
-		if err := netlink.RouteReplace(&netlink.Route{Type: syscall.RTN_UNREACHABLE, Dst: subnet, Priority: lastResort}); err != nil {
-			return fmt.Errorf("cannot refuse what nobody has of %s: %w", subnet, err)
-		}
-	}
-	return nil
 }
 
 // serveHealth answers /healthz until ctx ends.

@@ -89,9 +89,9 @@ func (w *ways) lookAtPeers() (subnets, error) {
 		return nil, err
 	}
 	for family, all := range w.pods {
-		routes, err := netlink.RouteList(link, family)
+		routes, err := routesOf(link, family)
 		if err != nil {
-			return nil, fmt.Errorf("cannot list the routes of %s: %w", wireguardLink, err)
+			return nil, err
 		}
 		if !slices.ContainsFunc(routes, func(r netlink.Route) bool { return r.Dst != nil && r.Dst.String() == all }) {
 			return nil, fmt.Errorf("the route of %s to %s has gone", all, wireguardLink)
@@ -143,6 +143,19 @@ func upLink(name string) (netlink.Link, error) {
 	return link, nil
 }
 
+// routesOf fails where the link has lost its address: the machine's own packets would come from one that the others do not take.
+func routesOf(link netlink.Link, family int) ([]netlink.Route, error) {
+	name := link.Attrs().Name
+	if own, err := netlink.AddrList(link, family); err == nil && !slices.ContainsFunc(own, func(a netlink.Addr) bool { return a.IP.IsGlobalUnicast() }) {
+		return nil, fmt.Errorf("the address of %s has gone", name)
+	}
+	routes, err := netlink.RouteList(link, family)
+	if err != nil {
+		return nil, fmt.Errorf("cannot list the routes of %s: %w", name, err)
+	}
+	return routes, nil
+}
+
 func lookAt(family int, name string) (subnets, error) {
 	if name == "" {
 		routes, err := netlink.RouteList(nil, family)
@@ -155,12 +168,9 @@ func lookAt(family int, name string) (subnets, error) {
 	if err != nil {
 		return nil, err
 	}
-	if own, err := netlink.AddrList(link, family); err == nil && !slices.ContainsFunc(own, func(a netlink.Addr) bool { return a.IP.IsGlobalUnicast() }) {
-		return nil, fmt.Errorf("the address of %s has gone", name)
-	}
-	routes, err := netlink.RouteList(link, family)
+	routes, err := routesOf(link, family)
 	if err != nil {
-		return nil, fmt.Errorf("cannot list the routes of %s: %w", name, err)
+		return nil, err
 	}
 	neighbours := []netlink.Neigh{}
 	for _, kind := range []int{family, syscall.AF_BRIDGE} {

@@ -34,8 +34,6 @@ const (
 	wireguardLink = "flannel-wg" // as upstream calls it
 	// wireguardHeaders are those of IPv6 (40 bytes), UDP (8) and WireGuard itself (32).
 	wireguardHeaders = 80
-	// lastResort is the metric of a route that counts where there is no other.
-	lastResort = 1 << 16
 	// settled is when all machines have been told of that were there at the start.
 	settled = 10 * time.Second
 )
@@ -226,11 +224,6 @@ func (t *tunnel) configure() error {
 		return fmt.Errorf("cannot set %s up: %w", wireguardLink, err)
 	}
 	for _, pods := range ranges {
-		// While there is no link the machine's default route would take them, as they are.
-		nowhere := &netlink.Route{Type: syscall.RTN_BLACKHOLE, Dst: pods, Priority: lastResort}
-		if err := netlink.RouteReplace(nowhere); err != nil {
-			return fmt.Errorf("cannot keep packets for %s from being sent in clear: %w", pods, err)
-		}
 		route := &netlink.Route{LinkIndex: t.link.Attrs().Index, Scope: netlink.SCOPE_LINK, Dst: pods}
 		if err := netlink.RouteReplace(route); err != nil {
 			return fmt.Errorf("cannot lead %s to %s: %w", pods, wireguardLink, err)
