@@ -78,7 +78,7 @@ func removal(list []nftable.Table) string {
 }
 
 // Tables watches that the rules of other components are there, and keeps those that lead the
-// Services kube-dns and kubernetes to the machine's own DNS and balancer, those that keep pods off its loopback, and those
+// Services kube-dns and kubernetes to the machine's own DNS and balancer, those that keep pods off its loopback and their packets in WireGuard, and those
 // by which Services give up an endpoint that does not answer.
 type Tables struct {
 	DNSService, DNS string // addresses
@@ -150,7 +150,7 @@ func (t Tables) own() *ruleSet {
 	if t.Balancer.IsValid() {
 		toAPI = []string{fmt.Sprintf("ip daddr %s tcp dport 443 dnat to %s", t.APIService, t.Balancer)}
 	}
-	return &ruleSet{what: "the DNS, the API and the loopback", chains: []baseChain{
+	return &ruleSet{what: "the DNS, the API, the loopback, and WireGuard if there is one", chains: append(encryptedOnly(t.Network), []baseChain{
 		// These come before kube-proxy's, which refuse what is sent to a Service without endpoints.
 		{chain: chainOf(nftable.IP, "kuorum-dns", "prerouting"), hook: "type nat hook prerouting priority -150", wants: toDNS},
 		{chain: chainOf(nftable.IP, "kuorum-dns", "output"), hook: "type nat hook output priority -150", wants: toDNS},
@@ -172,7 +172,20 @@ func (t Tables) own() *ruleSet {
 			chain: chainOf(nftable.IP, "kuorum-loopback", "output"), hook: "type nat hook output priority -150",
 			wants: []string{fmt.Sprintf("ip daddr 127.0.0.1 tcp dport %d dnat to %s", t.ProxyHealth.Port(), t.ProxyHealth)},
 		},
-	}}
+	}...)}
+}
+
+// encryptedOnly drops packets for pods that would leave past WireGuard: before flanneld has made its routes, and when somebody removes them.
+func encryptedOnly(n cluster.Network) []baseChain {
+	if n.Backend != cluster.BackendWireGuard {
+		return nil
+	}
+	const past = ` oifname != "flannel-wg" oifname != "veth*" oif != lo drop`
+	rules := []string{"ip daddr " + n.Pods + past}
+	if n.DualStack() {
+		rules = append(rules, "ip6 daddr "+n.IPv6.Pods+past)
+	}
+	return []baseChain{{chain: chainOf(nftable.Inet, "kuorum-wireguard", "postrouting"), hook: "type filter hook postrouting priority filter", wants: rules}}
 }
 
 // script makes the chains, in place of whatever is left of them.

@@ -85,11 +85,23 @@ func TestWireGuard(t *testing.T) {
 			t.Error("flannel was started anew")
 		}
 	})
-	for _, damage := range []string{"ip link delete flannel-wg", "ip route flush dev flannel-wg", "pkill -9 flanneld"} {
+	const routing = "{ ip -4 route; ip -6 route; ip -brief address show dev flannel-wg scope global; } | grep -v 'veth\\|fe80' | sort"
+	l.on(t, "cp1", "ip", "route", "add", "unreachable", "192.0.2.0/24") // its owner's
+	whole := l.on(t, "cp1", "sh", "-c", routing)
+	for _, damage := range []string{
+		"ip link delete flannel-wg", "ip route flush dev flannel-wg", "pkill -9 flanneld", "ip -6 address flush dev flannel-wg",
+		"ip route flush 10.244.0.0/16; ip -6 route flush fd00:10:244::/56", "ip route flush metric 65536; ip -6 route flush metric 65536",
+	} {
 		t.Run(damage, func(t *testing.T) {
 			begun := time.Now()
-			// What is sent while there is no link must not leave as it is.
-			l.on(t, "cp1", "sh", "-c", damage+"; curl -s --max-time 1 http://"+ways[2].address+":8080; true")
+			// What is sent while there is no way must not leave as it is.
+			l.on(t, "cp1", "sh", "-c", damage+"; curl -s --max-time 0.5 http://"+ways[2].address+":8080 http://"+ways[3].address+":8080; true")
+			eventually(t, 15*time.Second, func() error {
+				if now := l.on(t, "cp1", "sh", "-c", routing); now != whole {
+					return fmt.Errorf("routes and addresses are\n%s\nand were\n%s", now, whole)
+				}
+				return nil
+			})
 			reach(t)
 			t.Logf("whole again after %v", time.Since(begun).Round(time.Second/10))
 		})
