@@ -5,12 +5,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
 	"net"
 	"net/netip"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"slices"
 	"strings"
 	"syscall"
@@ -49,21 +47,6 @@ func MakeSwitch(mtu int, addresses ...netip.Prefix) error {
 		}
 	}
 	return nil
-}
-
-const forwardIPv6 = "net/ipv6/conf/all/forwarding"
-
-// ForwardIPv6 has this machine pass packets of IPv6 on. link, by which it is reached, goes on to listen to
-// routers, if it does: a machine that is one itself stops that, and may have its own address from them. Links of
-// pods do not: a pod could say that it is the way to everywhere.
-func ForwardIPv6(link string) error {
-	listens := "net/ipv6/conf/" + link + "/accept_ra"
-	if value, err := os.ReadFile(filepath.Join("/proc/sys", listens)); err == nil && firstLine(value) == "1" {
-		if err := Sysctl(listens, "2"); err != nil {
-			return err
-		}
-	}
-	return Sysctl(forwardIPv6, "1")
 }
 
 // Plug puts a cable between the switch in this namespace and the machine
@@ -319,23 +302,6 @@ func Anywhere(_, _ string, c syscall.RawConn) error {
 	var failed error
 	err := c.Control(func(fd uintptr) { failed = unix.SetsockoptInt(int(fd), unix.SOL_IP, unix.IP_FREEBIND, 1) })
 	return errors.Join(err, failed)
-}
-
-// Sysctl sets a kernel setting by its path below /proc/sys. Settings that
-// hold the value already are not written.
-func Sysctl(name, value string) error {
-	path := filepath.Join("/proc/sys", name)
-	old, err := os.ReadFile(path)
-	if errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("cannot set %s: this kernel does not have it", name)
-	}
-	if err == nil && firstLine(old) == value {
-		return nil
-	}
-	if err := os.WriteFile(path, []byte(value), 0o644); err != nil {
-		return fmt.Errorf("cannot set %s to %s: %w", name, value, err)
-	}
-	return nil
 }
 
 // ProbeLinks tries whether the kernel has what pods of different machines

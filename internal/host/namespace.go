@@ -4,14 +4,17 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"net"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"runtime"
 	"strconv"
 	"syscall"
 	"time"
 
+	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 )
 
@@ -220,4 +223,54 @@ func elsewhere(flags int, do func() error) error {
 		done <- do()
 	}()
 	return <-done
+}
+
+// Sysctl sets a kernel setting by its path below /proc/sys. Settings that
+// hold the value already are not written.
+func Sysctl(name, value string) error {
+	path := filepath.Join("/proc/sys", name)
+	old, err := os.ReadFile(path)
+	if errors.Is(err, fs.ErrNotExist) {
+		return fmt.Errorf("cannot set %s: this kernel does not have it", name)
+	}
+	if err == nil && firstLine(old) == value {
+		return nil
+	}
+	if err := os.WriteFile(path, []byte(value), 0o644); err != nil {
+		return fmt.Errorf("cannot set %s to %s: %w", name, value, err)
+	}
+	return nil
+}
+
+const forwardIPv6 = "net/ipv6/conf/all/forwarding"
+
+// ForwardIPv6 has this machine pass packets of IPv6 on. A machine that is a router stops to listen to others, and forgets its way out;
+// so own, the link by which it is reached, and all that listen until now are told to go on. Links of pods are not: a pod
+// could say that it is the way to everywhere.
+func ForwardIPv6(own string) error {
+	listening := []string{own}
+	if !sysctlIs(forwardIPv6, "1") {
+		links, err := dump(netlink.LinkList)
+		if err != nil {
+			return fmt.Errorf("cannot list this machine's links: %w", err)
+		}
+		for _, link := range links {
+			if link.Type() != "veth" {
+				listening = append(listening, link.Attrs().Name)
+			}
+		}
+	}
+	for _, link := range listening {
+		if listens := "net/ipv6/conf/" + link + "/accept_ra"; sysctlIs(listens, "1") {
+			if err := Sysctl(listens, "2"); err != nil {
+				return err
+			}
+		}
+	}
+	return Sysctl(forwardIPv6, "1")
+}
+
+func sysctlIs(name, value string) bool {
+	has, err := os.ReadFile(filepath.Join("/proc/sys", name))
+	return err == nil && firstLine(has) == value
 }

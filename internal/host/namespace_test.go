@@ -186,14 +186,31 @@ func checkIPv6() error {
 			return fmt.Errorf("the address in %s is %s, want %s: %w", network, got, want, err)
 		}
 	}
-	const listens = "net/ipv6/conf/" + bridgeName + "/accept_ra"
-	if err := errors.Join(Sysctl(listens, "1"), ForwardIPv6(bridgeName), ForwardIPv6(bridgeName)); err != nil {
-		return err
-	}
-	if got, err := os.ReadFile("/proc/sys/" + listens); err != nil || firstLine(got) != "2" {
-		return fmt.Errorf("the switch does not listen to routers any more, but has %s: %w", got, err)
-	}
 	return nil
+}
+
+// TestForwardingKeepsRouters: the kernel drops the default route of each link that does not go on to listen to them.
+func TestForwardingKeepsRouters(t *testing.T) {
+	if err := elsewhere(NetworkNamespace, func() error {
+		err := errors.Join(
+			netlink.LinkAdd(&netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: "own"}, PeerName: "pod"}),
+			netlink.LinkAdd(&netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: "uplink"}}),
+			netlink.LinkAdd(&netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: "deaf"}}), Sysctl("net/ipv6/conf/deaf/accept_ra", "0"),
+			ForwardIPv6("own"),
+			netlink.LinkAdd(&netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: "later"}}),
+			ForwardIPv6("own"),
+		)
+		for setting, want := range map[string]string{
+			"all/forwarding": "1", "own/accept_ra": "2", "uplink/accept_ra": "2", "deaf/accept_ra": "0", "pod/accept_ra": "1", "later/accept_ra": "1",
+		} {
+			if got, _ := os.ReadFile("/proc/sys/net/ipv6/conf/" + setting); firstLine(got) != want {
+				err = errors.Join(err, fmt.Errorf("%s is %q, want %s", setting, firstLine(got), want))
+			}
+		}
+		return err
+	}); err != nil {
+		t.Fatal(err)
+	}
 }
 
 func plugMachine() error {
