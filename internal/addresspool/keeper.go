@@ -165,8 +165,9 @@ func (k Keeper) explain(ctx context.Context, s Service, why string) error {
 	if errors.Is(err, kubeapi.ErrConflict) {
 		return nil
 	}
-	if err == nil {
-		k.Log.Warn("a Service has no address", "namespace", s.Namespace, "service", s.Name, "reason", why)
+	if err != nil && !errors.Is(err, kubeapi.ErrForbidden) { // a namespace that is being deleted takes none, however often it is asked
+		return err
 	}
-	return err
+	k.Log.Warn("a Service has no address", "namespace", s.Namespace, "service", s.Name, "reason", why)
+	return nil
 }

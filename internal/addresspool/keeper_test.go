@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -280,6 +281,34 @@ func TestServicesGetAddresses(t *testing.T) {
 		}
 		if len(s.ledger.Data) != 1 {
 			t.Errorf("the ledger has %v", s.ledger.Data)
+		}
+	})
+}
+
+// terminating is an API whose namespace takes nothing new.
+type terminating struct {
+	*store
+	asked *atomic.Int32
+}
+
+func (n terminating) Create(ctx context.Context, path, body string, into any) error {
+	if path == ledgersPath {
+		return n.store.Create(ctx, path, body, into)
+	}
+	n.asked.Add(1)
+	return kubeapi.ErrForbidden
+}
+
+// TestRefusedEventIsNoFailure: the Keeper would list all Services again and again, and not tell of a real one.
+func TestRefusedEventIsNoFailure(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		api := terminating{newStore(t), new(atomic.Int32)}
+		api.author("stuck", func(svc *corev1.Service) { svc.Spec.LoadBalancerIP = "203.0.113.1" })
+		minute, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		Keeper{Pool: pool(1), API: api, Log: slog.New(slog.DiscardHandler)}.Run(minute)
+		if n := api.asked.Load(); n != 1 {
+			t.Errorf("it has tried %d times", n)
 		}
 	})
 }

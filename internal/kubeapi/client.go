@@ -38,6 +38,9 @@ const (
 // ErrNotFound is the end of a request for an object that does not exist.
 var ErrNotFound = errors.New("not found")
 
+// ErrForbidden is the end of a request that authorization or admission refuses, as for anything new in a namespace that is being deleted.
+var ErrForbidden = errors.New("403 Forbidden")
+
 // ErrConflict is the end of an Update of what somebody else has changed since it was
 // read.
 var ErrConflict = errors.New("somebody else has changed it")
@@ -195,6 +198,8 @@ func (c *Client) open(ctx context.Context, via *http.Client, r request) (io.Read
 	switch resp.StatusCode {
 	case http.StatusNotFound:
 		return nil, ErrNotFound
+	case http.StatusForbidden:
+		return nil, fmt.Errorf("%w: %s", ErrForbidden, reason(answer))
 	case http.StatusConflict:
 		return nil, fmt.Errorf("%w: %s", ErrConflict, reason(answer))
 	case http.StatusGone:
