@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"log/slog"
+	"net"
 	"net/http"
 	"net/netip"
 	"reflect"
@@ -92,7 +93,9 @@ func newDirector(p Place, log *slog.Logger) *director {
 		n, err := nftable.Table{Family: family, Name: routesTable}.Rules(0, routesChain)
 		return err == nil && n > 0
 	}
-	kept := &http.Transport{IdleConnTimeout: 5 * time.Minute} // for any number of targets: new connections would fill conntrack
+	// For any number of targets: new connections would fill conntrack. So would attempts at a port that drops packets,
+	// which net/http does not end with their requests.
+	kept := &http.Transport{IdleConnTimeout: 5 * time.Minute, DialContext: (&net.Dialer{Timeout: look}).DialContext}
 	ask := func(ctx context.Context, url string) bool { return answers(ctx, kept, url) }
 	return &director{place: p, log: log, load: load, loaded: loaded, answers: ask, wake: make(chan struct{}, 1)}
 }
