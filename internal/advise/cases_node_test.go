@@ -2,6 +2,7 @@ package advise
 
 import (
 	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -148,5 +149,22 @@ func TestLostSaysWhatToDo(t *testing.T) {
 	}
 	if diff := cmp.Diff(want, do); diff != "" {
 		t.Error(diff)
+	}
+}
+
+// TestTwoEtcdsAreNotMerged: a snapshot was restored on cp1 alone. That its member leads does not make its data the better.
+func TestTwoEtcdsAreNotMerged(t *testing.T) {
+	w := wellWorld(t, 3, 0)
+	w.follow("", 9, "cp2", "cp3")
+	w.etcd("cp1").ID, w.etcd("cp1").Leader, w.etcd("cp1").Members = "f00", "f00", []cluster.EtcdMember{{ID: "f00", Name: "cp1"}}
+	w.etcd("cp1").Cluster, w.etcd("cp2").Cluster, w.etcd("cp3").Cluster = "new", "old", "old"
+	findings := w.review().Findings
+	if len(findings) == 0 {
+		t.Error("nothing is found")
+	}
+	for _, f := range findings {
+		if strings.Contains(f.Do, "kuorum etcd rebuild") {
+			t.Errorf("%s: %s", f.What, f.Do)
+		}
 	}
 }

@@ -265,11 +265,15 @@ func (v *view) notMembers() []cluster.Finding {
 		if !known || !v.spec.HasMember(n) && r.Status.Etcd == nil || v.nodeFault(r) != faultNotMember || astray(r) {
 			continue
 		}
-		why := "the member list has only " + strings.Join(names, ", ")
-		if s := etcdOf(r); s != nil {
-			why += "; it calls itself " + s.ID
-		} else {
+		why, do := "the member list has only "+strings.Join(names, ", "), "kuorum etcd rebuild "+r.Name
+		switch s := etcdOf(r); {
+		case s == nil:
 			why += "; " + etcdError(r)
+		case s.Cluster != v.best.Cluster && s.Cluster != "" && v.best.Cluster != "": // whose terms say nothing of each other
+			why += fmt.Sprintf("; it is of the etcd cluster %s, at revision %d, and they are of %s, at %d", s.Cluster, s.Revision, v.best.Cluster, v.best.Revision)
+			do = "Find out first which of the two has the data to keep: a rebuild of " + r.Name + " gives it that of the others."
+		default:
+			why += "; it calls itself " + s.ID
 		}
 		all = append(all, cluster.Finding{
 			Code:     codeEtcdNotAMember,
@@ -277,7 +281,7 @@ func (v *view) notMembers() []cluster.Finding {
 			Node:     r.Name,
 			What:     fmt.Sprintf("%s is %s, and its etcd is no member", r.Name, n.Role.Noun()),
 			Why:      why,
-			Do:       "kuorum etcd rebuild " + r.Name,
+			Do:       do,
 		})
 	}
 	return all
