@@ -178,7 +178,7 @@ func diskSpace(r cluster.NodeReport) (f cluster.Finding, low bool) {
 	f = cluster.Finding{
 		Node: r.Name,
 		Why:  fmt.Sprintf("%s of %s are free", cluster.Size(d.FreeBytes), cluster.Size(d.SizeBytes)),
-		Do:   fmt.Sprintf("Free space on the file system of /var/lib/kuorum of %s.", r.Name),
+		Do:   fmt.Sprintf("Free space on the file system of %s of %s.", cmp.Or(d.Dir, "/var/lib/kuorum"), r.Name),
 	}
 	switch {
 	case d.SizeBytes <= 0: // not known

@@ -214,10 +214,11 @@ type VIPChange struct {
 	Peer   string    `json:"peer,omitempty"` // the server that it is about
 }
 
-// DiskStatus is the file system of /var/lib/kuorum.
+// DiskStatus is the file system of /var/lib/kuorum, or of the data of etcd, containerd or kubelet if that is another with less room.
 type DiskStatus struct {
-	FreeBytes int64 `json:"freeBytes"` // for everybody, not root alone
-	SizeBytes int64 `json:"sizeBytes"`
+	Dir       string `json:"dir,omitempty"` // that is on it; empty from older agents
+	FreeBytes int64  `json:"freeBytes"`     // for everybody, not root alone
+	SizeBytes int64  `json:"sizeBytes"`
 }
 
 // CertificateStatus is one certificate on a node's disk.

@@ -65,6 +65,11 @@ const ContainerdTasks = "/run/containerd/io.containerd.runtime.v2.task/k8s.io"
 // BallastFile is on the disk where containerd writes down that a container has ended.
 const BallastFile = "/var/lib/containerd/kuorum-ballast"
 
+// DataDirs are where a node's data grows, VarDir first. Each may have a disk of its own, and not every role has all.
+func DataDirs() []string {
+	return []string{VarDir, EtcdData, "/var/lib/containerd", "/var/lib/kubelet"}
+}
+
 // SubnetFile is where flannel writes the node's own range of pod addresses.
 const SubnetFile = "/run/flannel/subnet.env"
 

@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"syscall"
 	"time"
 
 	"kuorum/internal/advise"
@@ -45,7 +46,7 @@ func (a *Agent) Status(ctx context.Context) cluster.NodeStatus {
 	s := cluster.NodeStatus{
 		Name: a.machine.Node.Name, Role: a.machine.Node.Role, Version: a.options.Version,
 		Started: a.started.UTC(), Ready: true, Config: a.spec.Load().Digest(), Rebuilding: membership.Rejoins(a.etc), PodsAway: a.podsAway.Load() > 0,
-		Disk: diskStatus(component.VarDir), Certificates: keyring.Certificates(component.EtcDir), TokenKeys: keyring.TokenKeys(component.EtcDir),
+		Disk: diskStatus(component.DataDirs()...), Certificates: keyring.Certificates(component.EtcDir), TokenKeys: keyring.TokenKeys(component.EtcDir),
 	}
 	select {
 	case <-a.options.Stop:
@@ -365,12 +366,20 @@ func (a *Agent) tellHistory(*http.Request, nothing) (history.Account, error) {
 	})
 }
 
-func diskStatus(dir string) cluster.DiskStatus {
-	free, size, err := host.Space(dir)
-	if err != nil {
-		return cluster.DiskStatus{} // not known
+// diskStatus is of the file system with least room, by the first of dirs that is on it; empty if none is known.
+func diskStatus(dirs ...string) (least cluster.DiskStatus) {
+	seen := map[uint64]bool{}
+	for _, dir := range dirs {
+		var stat syscall.Stat_t
+		free, size, err := host.Space(dir)
+		if err != nil || syscall.Stat(dir, &stat) != nil || seen[stat.Dev] {
+			continue
+		}
+		if seen[stat.Dev] = true; least.Dir == "" || free < least.FreeBytes {
+			least = cluster.DiskStatus{Dir: dir, FreeBytes: free, SizeBytes: size}
+		}
 	}
-	return cluster.DiskStatus{FreeBytes: free, SizeBytes: size}
+	return least
 }
 
 // briefly is the beginning of an error, if there is one. Users of the API decide how long some are, and nobody reads a status that is too long.

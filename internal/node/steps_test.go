@@ -85,3 +85,15 @@ func TestHasSnapshot(t *testing.T) {
 		}
 	}
 }
+
+// TestDiskWithLeastRoom: etcd may have one of its own. /proc stands for a full one.
+func TestDiskWithLeastRoom(t *testing.T) {
+	t.Parallel()
+	own, beside := t.TempDir(), t.TempDir()
+	if d := diskStatus(own, beside, "/nowhere"); d.Dir != own || d.FreeBytes == 0 {
+		t.Errorf("with one disk: %+v", d)
+	}
+	if d := diskStatus(own, "/proc", beside); d.Dir != "/proc" || d.FreeBytes != 0 {
+		t.Errorf("with two: %+v", d)
+	}
+}
