@@ -330,13 +330,13 @@ rules:
   resources:
   - group: ""
     resources: [nodes/status, pods/status]
-- level: None
-  users: [system:kube-controller-manager, system:kube-scheduler, "system:serviceaccount:kube-system:endpointslice-controller"]
-  verbs: [get, update, patch]
 - level: Metadata
   resources:
   - group: ""
     resources: [secrets, serviceaccounts/token, pods/exec, pods/attach, pods/portforward, nodes/proxy, pods/proxy, services/proxy]
+- level: None
+  users: [system:kube-controller-manager, system:kube-scheduler, "system:serviceaccount:kube-system:endpointslice-controller"]
+  verbs: [get, update, patch]
 - level: None
   verbs: [get, list, watch]
 - level: None

@@ -137,7 +137,7 @@ func TestStrangersMayAskForHealthOnly(t *testing.T) {
 }
 
 // TestAuditKeepsNoSecrets: bodies could hold them, so no rule may record more
-// than metadata; and reading secrets is recorded before reads are left out.
+// than metadata; and reading secrets is recorded before anybody's reads are left out.
 func TestAuditKeepsNoSecrets(t *testing.T) {
 	config := fileOf(t, find(t, testMachine(t, "cp1"), "kube-apiserver"), "audit.yaml")
 	rules, _ := config["rules"].([]any)
@@ -154,12 +154,12 @@ func TestAuditKeepsNoSecrets(t *testing.T) {
 		switch {
 		case rule["level"] == "Metadata" && strings.Contains(string(text), `"secrets"`):
 			secrets = i
-		case rule["level"] == "None" && rule["users"] == nil && strings.Contains(string(text), `"list"`):
+		case rule["level"] == "None" && rule["resources"] == nil && reads < 0:
 			reads = i
 		}
 	}
 	if secrets < 0 || reads < 0 || secrets > reads {
-		t.Errorf("secrets are rule %d, reads in general rule %d", secrets, reads)
+		t.Errorf("secrets are rule %d, the first reads of all resources rule %d", secrets, reads)
 	}
 	if last, _ := rules[len(rules)-1].(map[string]any); last["level"] != "Metadata" || len(last) != 1 {
 		t.Errorf("the last rule must record the rest: %v", last)
