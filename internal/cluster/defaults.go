@@ -159,7 +159,7 @@ func (b *Body) address() {
 	if err != nil || !network.Addr().Is4() || len(b.Nodes) > maxNodes {
 		return
 	}
-	used, next := b.addresses(), map[uint32]uint32{}
+	used, next := b.occupied(), map[uint32]uint32{}
 	for i := range b.Nodes {
 		n := &b.Nodes[i]
 		if n.Address != "" {

@@ -266,3 +266,11 @@ func TestVirtualIPSparesTheNameServer(t *testing.T) {
 		t.Errorf("it is %s", s.Spec.Endpoint.Address)
 	}
 }
+
+func TestNodesSpareOtherMachines(t *testing.T) {
+	s := &Spec{}
+	s.Spec.DNS.Upstream, s.Spec.Etcd.External.Endpoints = []string{"198.18.0.11"}, []string{"https://198.18.0.12:2379"}
+	if s.Default(); s.Spec.Nodes[0].Address != "198.18.0.13" {
+		t.Errorf("the first is at %s", s.Spec.Nodes[0].Address)
+	}
+}

@@ -174,16 +174,22 @@ func (b *Body) lastFree() string {
 	if err != nil || !network.Addr().Is4() || size(network) < 4 {
 		return ""
 	}
-	used := b.addresses()
-	for _, other := range b.foreign() {
-		used[other.address] = true
-	}
+	used := b.occupied()
 	for host := uint32(size(network) - 2); host >= lowestHost; host-- {
 		if a := hostAddr(network, host); !used[a] {
 			return a.String()
 		}
 	}
 	return ""
+}
+
+// occupied are the addresses that no default may be: the cluster's own, and those of machines that it needs.
+func (b *Body) occupied() map[netip.Addr]bool {
+	used := b.addresses()
+	for _, other := range b.foreign() {
+		used[other.address] = true
+	}
+	return used
 }
 
 // addresses are those that are taken: nodes', Services', and the virtual one.
