@@ -151,6 +151,14 @@ type Mirror struct {
 	Endpoints []string `json:"endpoints"` // URLs, asked in this order
 }
 
+// Directory is the name by which containerd looks for the mirror's settings.
+func (m Mirror) Directory() string {
+	if m.Registry == AllRegistries {
+		return "_default"
+	}
+	return m.Registry
+}
+
 // Lab settings matter only when the cluster runs on one host.
 type Lab struct {
 	// Port on the host's 127.0.0.1 that leads to the API; 0 picks a free one

@@ -129,11 +129,7 @@ func Mirrors(spec *cluster.Spec) []File {
 		for _, endpoint := range m.Endpoints {
 			text = fmt.Appendf(text, "\n[host.'%s']\n  capabilities = ['pull', 'resolve']\n  dial_timeout = '3s'\n", endpoint)
 		}
-		name := m.Registry
-		if name == cluster.AllRegistries {
-			name = "_default"
-		}
-		files = append(files, File{Path: filepath.Join(RegistriesDir, name, "hosts.toml"), Data: text, Mode: 0o644, Reread: true})
+		files = append(files, File{Path: filepath.Join(RegistriesDir, m.Directory(), "hosts.toml"), Data: text, Mode: 0o644, Reread: true})
 	}
 	return files
 }

@@ -433,6 +433,24 @@ func TestExternalIPsStayRefused(t *testing.T) {
 	}
 }
 
+// TestSettingsAreNotDropped, nor passed on where they harm: a CoreDNS in a pod that asks localhost asks itself, and ends.
+func TestSettingsAreNotDropped(t *testing.T) {
+	spec := parse(t, `{network: {mtu: 1400}, dns: {upstream: [127.0.0.53, 192.0.2.1]},
+    registries: {mirrors: [{registry: docker.io, endpoints: ["https://mirror.example.org"]}]}}`)
+	for _, kind := range []Kind{Kubeadm, Ansible} {
+		var all []byte
+		for _, f := range filesOf(t, Plan{Spec: spec}, kind) {
+			all = append(all, f.Data...)
+		}
+		for text, want := range map[string]bool{"MTU of 1400": true, "mirror.example.org": true, "192.0.2.1": true, "127.0.0.53": false} {
+			if strings.Contains(string(all), text) != want {
+				t.Errorf("%s has %q: %v", kind, text, !want)
+			}
+		}
+	}
+	documents(t, find(t, filesOf(t, Plan{Spec: spec}, Ansible), "ansible/inventory.yaml"))
+}
+
 // TestNodeLifecycleIsExported to all three programs: a short grace period with kubelet's own lease would miss nodes that live.
 func TestNodeLifecycleIsExported(t *testing.T) {
 	files := filesOf(t, plans(t)["foreign"], Kubeadm, Ansible)

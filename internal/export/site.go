@@ -107,6 +107,14 @@ func (s site) Machines() []machine {
 	return all
 }
 
+// resolvers are the name servers of cluster.yaml that a pod can ask. One at localhost is for kuorum's CoreDNS, which is no pod.
+func resolvers(s *cluster.Spec) []string {
+	return slices.DeleteFunc(slices.Clone(s.Spec.DNS.Upstream), func(text string) bool {
+		address, _ := netip.ParseAddr(text)
+		return address.IsLoopback()
+	})
+}
+
 // First is the server that begins the cluster.
 func (s site) First() cluster.Node { return s.Servers()[0] }
 
@@ -171,7 +179,7 @@ var templates embed.FS
 // vocabulary is what templates have in common with the code, and with each other.
 func vocabulary() template.FuncMap {
 	functions := template.FuncMap{
-		"quote": strconv.Quote, "indent": indent, "join": strings.Join, "leases": leasesOf, "encryption": encryption,
+		"quote": strconv.Quote, "indent": indent, "join": strings.Join, "leases": leasesOf, "encryption": encryption, "resolvers": resolvers,
 	}
 	for name, value := range map[string]string{
 		"kubernetes": kubernetesVersion, "kubernetesMinor": kubernetesVersion[:strings.LastIndex(kubernetesVersion, ".")], "flannel": flannelVersion,

@@ -10,9 +10,9 @@ all:
     # The domain of the cluster's DNS, in spite of its name.
     cluster_name: {{.Spec.Spec.DNS.Domain}}
     nodelocaldns_ip: {{.Spec.Spec.DNS.Address}}
-    {{- if .Spec.Spec.DNS.Upstream}}
+    {{- if resolvers .Spec}}
     upstream_dns_servers:
-    {{- range .Spec.Spec.DNS.Upstream}}
+    {{- range resolvers .Spec}}
     - {{quote .}}
     {{- end}}
     {{- end}}
@@ -21,6 +21,9 @@ all:
     kube_service_addresses: {{.Spec.Spec.Network.Services}}
     kube_proxy_mode: nftables
     {{- if .ConnectsPods}}
+    {{- if ne .Spec.Spec.Network.MTU 1500}}
+    # flannel goes by the machines' links: give those the MTU of {{.Spec.Spec.Network.MTU}} first.
+    {{- end}}
     kube_network_plugin: flannel
     flannel_backend_type: {{.Spec.Spec.Network.Backend}}
     flannel_interface_regexp: {{quote .Addresses}}
@@ -44,6 +47,16 @@ all:
     etcd_heartbeat_interval: "{{.Milliseconds .Spec.Spec.Etcd.Heartbeat}}"
     etcd_election_timeout: "{{.Milliseconds .Spec.Spec.Etcd.ElectionTimeout}}"
     etcd_quota_backend_bytes: "{{.Quota}}"
+    {{- end}}
+    {{- with .Spec.Spec.Registries.Mirrors}}
+    containerd_registries_mirrors:
+    {{- range .}}
+    - prefix: {{quote .Directory}}
+      mirrors:
+      {{- range .Endpoints}}
+      - {host: {{quote .}}, capabilities: [pull, resolve]}
+      {{- end}}
+    {{- end}}
     {{- end}}
     kube_encrypt_secret_data: true
     kubernetes_audit: true
