@@ -287,11 +287,20 @@ func checkName(name string) error {
 
 func checkAddress(address string) error {
 	s := cluster.Spec{Spec: cluster.Body{Endpoint: cluster.Endpoint{Type: cluster.EndpointAddress, Address: address}}}
+	pods, services := sizing.Ranges(1, 1, rangeOfAPI(address)) // those of the design will make way too
+	s.Spec.Network = cluster.Network{Pods: pods.String(), Services: services.String()}
 	s.Default()
 	if s.Validate() != nil {
 		return fmt.Errorf("%q is not the address or name of a balancer, with a port or without", address)
 	}
 	return nil
+}
+
+// rangeOfAPI holds the API's address alone. It is not valid for a name, or for nothing.
+func rangeOfAPI(address string) netip.Prefix {
+	s := cluster.Spec{Spec: cluster.Body{Endpoint: cluster.Endpoint{Type: cluster.EndpointAddress, Address: address}}}
+	api, _ := netip.ParseAddr(s.EndpointHost())
+	return netip.PrefixFrom(api, api.BitLen())
 }
 
 func checkNetwork(network string) error {

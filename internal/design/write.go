@@ -26,7 +26,7 @@ func (c core) write() *cluster.Spec {
 	b := &s.Spec
 	b.Nodes = c.nodesWithLabels()
 	machines, _ := netip.ParsePrefix(cmp.Or(c.Network, machineRange(len(b.Nodes)))) // checked when it was answered
-	pods, services := sizing.Ranges(c.load.Nodes, c.services(), machines)           // valid, see roomForAll
+	pods, services := c.ranges(machines)                                            // valid, see roomForAll
 	b.Network = cluster.Network{Nodes: machines.String(), Pods: pods.String(), Services: services.String(), MTU: c.place.mtu}
 	if c.asks(encryption) {
 		b.Network.Backend = cluster.BackendWireGuard
@@ -42,6 +42,11 @@ func (c core) write() *cluster.Spec {
 	}
 	c.addresses(s)
 	return s
+}
+
+// ranges are those of pods and Services, beside the machines and the address of the API; see sizing.Ranges.
+func (c core) ranges(machines netip.Prefix) (pods, services netip.Prefix) {
+	return sizing.Ranges(c.load.Nodes, c.services(), machines, rangeOfAPI(c.APIAddress))
 }
 
 // addresses gives all nodes theirs, but to none that of the API, which a balancer has or will have.
@@ -84,7 +89,7 @@ func (c core) roomForAll() error {
 			Do:   "--network with a larger range, or fewer --apps", Exit: cluster.ExitUsage,
 		}
 	}
-	if pods, services := sizing.Ranges(c.load.Nodes, c.services(), network); !pods.IsValid() || !services.IsValid() {
+	if pods, services := c.ranges(network); !pods.IsValid() || !services.IsValid() {
 		return &cluster.Problem{
 			What: fmt.Sprintf("beside %s there is no private range left for the pods of %d nodes", network, c.load.Nodes),
 			Why:  "ranges of machines, pods and Services must not overlap", Do: "--network with the part of it that the machines are in", Exit: cluster.ExitUsage,
