@@ -230,8 +230,26 @@ func (b foreignBalancer) router(foreign netip.Addr) (loadbalancer.Router, error)
 	return r, nil
 }
 
-// sharesNoRouter refuses what the cluster's own nodes keep by VRRP already.
+// ownerOf says what an address is in the cluster, its virtual IPs aside; empty: nothing.
+func ownerOf(spec *cluster.Spec, address netip.Addr) string {
+	for _, n := range spec.Spec.Nodes {
+		if n.Address == address.String() {
+			return "the address of the node " + n.Name
+		}
+	}
+	if slices.Contains(spec.Spec.Network.LoadBalancers.Pool(), address) {
+		return "an address for Services"
+	}
+	return ""
+}
+
+// sharesNoRouter refuses what the cluster's own nodes have, or keep by VRRP.
 func sharesNoRouter(spec *cluster.Spec, r loadbalancer.Router) error {
+	if owner := ownerOf(spec, r.Address); owner != "" {
+		return &cluster.Problem{
+			What: fmt.Sprintf("%s is %s", r.Address, owner), Why: "two would answer for one address", Do: "take another --address", Exit: cluster.ExitRefused,
+		}
+	}
 	if !spec.Spec.Endpoint.HasVIP() {
 		return nil
 	}
