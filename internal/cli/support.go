@@ -78,7 +78,7 @@ func nodeFiles() []string {
 		files = append(files, below(path.Join(component.EtcDir, "components", name)))
 	}
 	for _, name := range component.Logs() {
-		files = append(files, below(path.Join(component.LogDir, name)))
+		files = append(files, below(path.Join(component.LogDir, name+"*"))) // it may just have been rotated
 	}
 	return files
 }
