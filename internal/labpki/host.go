@@ -59,12 +59,24 @@ func (h Host) Write(set *pki.Set, now time.Time) error {
 // LetIn is Write if servers with that set would not let the host's own clients in, or not for long: the authorities were
 // replaced from inside of a machine, the clients' certificates are old, or `kubectl config` has changed theirs.
 func (h Host) LetIn(set *pki.Set, now time.Time) error {
-	good := h.clientCounts("endpoint", "ca.crt", set.Cluster, now) && h.clientCounts("agent", "agent-ca.crt", set.Agents, now) &&
-		(set.External != nil || h.clientCounts("etcd", "etcd-ca.crt", set.Etcd, now))
+	good := h.clientCounts("endpoint", "ca.crt", set.Cluster, now) && h.clientCounts("agent", "agent-ca.crt", set.Agents, now) && h.reachesEtcd(set, now)
 	if good && (kubeconfig.File{Path: h.Kubeconfig}).LeadsTo(h.Server) {
 		return nil
 	}
 	return h.Write(set, now)
+}
+
+// reachesEtcd is clientCounts for etcd. Where somebody else runs that, he replaces the servers' files, and the host follows.
+func (h Host) reachesEtcd(set *pki.Set, now time.Time) bool {
+	e := set.External
+	if e == nil {
+		return h.clientCounts("etcd", "etcd-ca.crt", set.Etcd, now)
+	}
+	has := func(name string, want []byte) bool {
+		data, err := os.ReadFile(h.client(name))
+		return err == nil && bytes.Equal(data, want)
+	}
+	return has("etcd-ca.crt", e.CA) && has("etcd.crt", e.Client.Cert) && has("etcd.key", e.Client.Key)
 }
 
 // clientCounts tells whether one of the host's own clients trusts what an
