@@ -3,6 +3,7 @@ package cli
 import (
 	"errors"
 	"fmt"
+	"strings"
 	"time"
 
 	"kuorum/internal/cluster"
@@ -52,5 +53,9 @@ func (c *caRotation) tellRest() {
 	}
 	if c.resumed {
 		c.app.talk("the new authorities were made before this run: a server that was lost or broken into since has their keys. In that case, once more: %s\n", again)
+	}
+	if len(c.stragglers) > 0 {
+		c.app.talk("no authority was replaced in this run: it has ended an earlier one, of which only %s knew. For new ones, once more: %s\n"+
+			"if that says the same, the node feigns it to keep them away: kuorum node remove %s\n", strings.Join(c.stragglers, ", "), again, c.stragglers[0])
 	}
 }

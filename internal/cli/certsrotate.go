@@ -45,6 +45,8 @@ type caRotation struct {
 	report  *progress
 	resumed bool // the new authorities were there before this run
 	ended   bool // the last node has forgotten the old ones: another run would begin anew
+
+	stragglers []string // for whom alone this run goes on, see keyring.Rotation.Stragglers
 }
 
 func (a *app) certsRotate() *cobra.Command {
@@ -173,7 +175,7 @@ func (c *caRotation) steps(ctx context.Context) ([]step.Step, error) {
 	steps := []step.Step{{Name: "check that all nodes are well, and that etcd can spare one", Do: c.check}}
 	steps = append(steps, c.syncStep("bring this host's copies up to date")...)
 	next, waiting := r.Next(order)
-	c.resumed = r.New != nil
+	c.resumed, c.stragglers = r.New != nil, r.Stragglers(order)
 	switch {
 	case r.New == nil:
 		maker := t.spec.Servers()[0]

@@ -352,6 +352,27 @@ func TestResumedRotationSaysSo(t *testing.T) {
 	}
 }
 
+// TestWorkerFeignsARotation: by its word a run has nothing to do but to finish one. That must not pass for new authorities.
+func TestWorkerFeignsARotation(t *testing.T) {
+	t.Parallel()
+	r := newRotating(t)
+	a, _, talk := testApp(t, nil)
+	look := r.look
+	r.app, r.look = a, func(ctx context.Context) (target, []cluster.NodeReport, error) {
+		found, reports, err := look(ctx)
+		if s := reports[3].Status; r.orders == nil {
+			s.Certificates = append(s.Certificates, cluster.CertificateStatus{File: "pki/ca.crt", Key: "feigned"})
+		}
+		return found, reports, err
+	}
+	if err := r.rotate(t); err != nil || !slices.Equal(r.orders, []string{"forget w1"}) {
+		t.Fatalf("orders are %q, %v", r.orders, err)
+	}
+	if r.tellRest(); !strings.Contains(talk(), "no authority was replaced") || !strings.Contains(talk(), "kuorum node remove w1") {
+		t.Errorf("it says %q", talk())
+	}
+}
+
 // TestRotationWaits: the next node is not touched before all is well, and who
 // does not do what it said it would is named.
 func TestRotationWaits(t *testing.T) {

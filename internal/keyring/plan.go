@@ -39,6 +39,22 @@ func (r Rotation) Next(nodes []cluster.Node) (Phase, []cluster.Node) {
 	return "", nil
 }
 
+// Stragglers are the nodes that say they are not done when all servers are. Nothing but their word
+// tells of this rotation then, and a worker may lie (ADR 0049).
+func (r Rotation) Stragglers(nodes []cluster.Node) []string {
+	var names []string
+	for _, n := range nodes {
+		if r.left[n.Name] == "" {
+			continue
+		}
+		if n.Role == cluster.RoleServer {
+			return nil
+		}
+		names = append(names, n.Name)
+	}
+	return names
+}
+
 // Survey finds out how far a rotation is. Every node must have answered. It is a
 // *cluster.Problem when a node does not tell its certificates.
 func Survey(nodes []cluster.Node, reports []cluster.NodeReport) (Rotation, error) {
