@@ -385,12 +385,12 @@ func (a *Agent) writePhase(ctx context.Context, o keyring.Order) error {
 }
 
 // fetchNext takes the keys of the authorities to come from the server that has
-// them. What it says is held against the order.
+// them, and proves that it is one: what it says is held against the order, but only by names that anybody can copy.
 func (a *Agent) fetchNext(ctx context.Context, o keyring.Order) error {
 	limited, cancel := context.WithTimeout(ctx, fetchPatience)
 	defer cancel()
 	var next keyring.Next
-	if err := a.agents.Call(limited, o.From, keyring.NextPath, nothing{}, &next); err != nil {
+	if err := a.agents.With(pki.ServersTLS).Call(limited, o.From, keyring.NextPath, nothing{}, &next); err != nil {
 		return &cluster.Problem{
 			What: "the new authorities cannot be fetched from " + o.From, Err: err, Do: "the same command again", Exit: cluster.ExitNoQuorum,
 		}

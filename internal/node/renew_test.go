@@ -313,6 +313,17 @@ func TestFetchNextFromNobody(t *testing.T) {
 	}
 }
 
+// TestNextComesFromAServer: what the order is compared with anybody can write into authorities of his own.
+func TestNextComesFromAServer(t *testing.T) {
+	t.Parallel()
+	v := newVillage(t)
+	w1, _ := v.spec.Node("w1")
+	err := v.agents["cp2"].fetchNext(t.Context(), keyring.Order{Phase: keyring.PhaseTrust, From: w1.Address})
+	if err == nil || !strings.Contains(err.Error(), "is not an agent of a server") {
+		t.Errorf("a worker is asked: %v", err)
+	}
+}
+
 // TestNoRotationWhileNodesMove: neither is one begun, nor does a node go into
 // another phase.
 func TestNoRotationWhileNodesMove(t *testing.T) {
