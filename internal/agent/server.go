@@ -2,6 +2,7 @@ package agent
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -32,6 +33,8 @@ const (
 type Server struct {
 	// Listen opens host:port, with TLS.
 	Listen func(ctx context.Context, address string) (net.Listener, error)
+	// Suspects tells of a caller with a certificate whether it may have only a few connections; nil: all have what they like.
+	Suspects func(*tls.ConnectionState) bool
 	// Log hears of callers that fail, and of handlers that panic; nil: the standard error does.
 	Log *slog.Logger
 
@@ -41,9 +44,10 @@ type Server struct {
 
 	strangers strangers
 
-	mu    sync.Mutex
-	shift *shift              // that takes requests now
-	conns map[net.Conn]*shift // with which each ends
+	mu       sync.Mutex
+	shift    *shift              // that takes requests now
+	conns    map[net.Conn]*shift // with which each ends
+	suspects suspects
 }
 
 // shift is the time of one agent, and the wait for it.
@@ -114,7 +118,7 @@ func (s *Server) open() {
 	s.listeners, s.failed = map[string]net.Listener{}, make(chan error, 1)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.shift, s.conns = &shift{begun: make(chan struct{})}, map[net.Conn]*shift{}
+	s.shift, s.conns, s.suspects = &shift{begun: make(chan struct{})}, map[net.Conn]*shift{}, suspects{}
 }
 
 func (s *Server) listen(ctx context.Context, addresses []string) error {
@@ -216,6 +220,7 @@ func (s *Server) follow(conn net.Conn, state http.ConnState) {
 	case state == http.StateClosed:
 		delete(s.conns, conn)
 		s.strangers.forget(conn)
+		s.suspects.forget(conn)
 	case state == http.StateIdle && s.conns[conn] != s.shift: // its answer was on its way as the agent ended
 		hangUp(conn)
 	}
@@ -227,10 +232,13 @@ func hangUp(conn net.Conn) { go func() { _ = conn.Close() }() }
 // pass gives a request to the agent that there is, or to the next.
 func (s *Server) pass(w http.ResponseWriter, r *http.Request) {
 	conn, _ := r.Context().Value(connKey{}).(net.Conn)
+	s.mu.Lock()
 	if r.TLS != nil && len(r.TLS.VerifiedChains) > 0 {
 		s.strangers.forget(conn)
+		if s.Suspects != nil && s.Suspects(r.TLS) {
+			s.suspects.admit(r.TLS.VerifiedChains[0][0].Subject.CommonName, conn)
+		}
 	}
-	s.mu.Lock()
 	now := s.shift
 	now.requests.Add(1)
 	if s.conns[conn] != now {

@@ -55,6 +55,33 @@ func (s *strangers) forget(conn net.Conn) {
 	s.list = slices.DeleteFunc(s.list, func(c stranger) bool { return c.conn == conn })
 }
 
+// maxOfOne is how many connections a worker or a balancer may have: a few serve it, and each may hold a megabyte.
+const maxOfOne = 32
+
+// suspects are the connections of nodes that may have been broken into (ADR 0049), by the names in their certificates, the oldest
+// first. Its Server's lock guards it.
+type suspects map[string][]net.Conn
+
+// admit hangs up on the oldest connection of a node that has too many. One that is known already stays as it is.
+func (s suspects) admit(name string, conn net.Conn) {
+	if slices.Contains(s[name], conn) {
+		return
+	}
+	if s[name] = append(s[name], conn); len(s[name]) > maxOfOne {
+		hangUp(s[name][0])
+		s[name] = slices.Delete(s[name], 0, 1)
+	}
+}
+
+// forget is for a connection that has ended.
+func (s suspects) forget(conn net.Conn) {
+	for name, conns := range s {
+		if s[name] = slices.DeleteFunc(conns, func(c net.Conn) bool { return c == conn }); len(s[name]) == 0 {
+			delete(s, name)
+		}
+	}
+}
+
 // hushed is the log of net/http, with one failed handshake a minute at most: a flood of them would have all else rotated away.
 type hushed struct {
 	slog.Handler

@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/tls"
 	"crypto/x509"
+	"crypto/x509/pkix"
 	"io"
 	"log/slog"
 	"net"
@@ -43,16 +44,22 @@ func (l callers) Accept() (net.Conn, error) {
 	return c, nil
 }
 
+// disguise returns the queue of callers. It comes before the first agent.
+func (m *machine) disguise() chan<- *caller {
+	queue, listen := make(chan *caller, 1), m.Listen
+	m.Listen = func(ctx context.Context, address string) (net.Listener, error) {
+		ln, err := listen(ctx, address)
+		return callers{ln, queue}, err
+	}
+	return queue
+}
+
 // TestFloodOfStrangers: a pod floods by the address of its node. That costs neither a machine that joins its connection, nor that
 // node's agent, which can also make a new one.
 func TestFloodOfStrangers(t *testing.T) {
 	onMachine(t, func(m *machine) {
 		const flooder, joiner = "192.0.2.1", "192.0.2.2"
-		queue, listen := make(chan *caller, 1), m.Listen
-		m.Listen = func(ctx context.Context, address string) (net.Listener, error) {
-			ln, err := listen(ctx, address)
-			return callers{ln, queue}, err
-		}
+		queue := m.disguise()
 		dial := func(from string, chains ...[]*x509.Certificate) net.Conn {
 			queue <- &caller{from: from, chains: chains}
 			return m.dial("a")
@@ -71,6 +78,29 @@ func TestFloodOfStrangers(t *testing.T) {
 		for _, conn := range []net.Conn{joins, member, dial(flooder)} {
 			m.ask(conn, 0)("1", 0)
 		}
+	})
+}
+
+// TestFloodOfAWorker: who has its certificate costs no other node a connection, and administrators have as many as they like.
+func TestFloodOfAWorker(t *testing.T) {
+	onMachine(t, func(m *machine) {
+		queue := m.disguise()
+		m.Suspects = func(c *tls.ConnectionState) bool { return c.VerifiedChains[0][0].Subject.CommonName != "admin" }
+		asked := func(name string) net.Conn {
+			queue <- &caller{from: "192.0.2.1", chains: [][]*x509.Certificate{{{Subject: pkix.Name{CommonName: name}}}}}
+			conn := m.dial("a")
+			m.ask(conn, 0)("1", 0)
+			return conn
+		}
+		defer m.agent("1", "a")()
+		other, admin, first := asked("w2"), asked("admin"), asked("w1")
+		for range 2 * maxOfOne {
+			asked("w1")
+			asked("admin")
+		}
+		m.ask(first, 0)(hungUp, 0)
+		m.ask(other, 0)("1", 0)
+		m.ask(admin, 0)("1", 0)
 	})
 }
 

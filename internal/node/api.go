@@ -51,7 +51,8 @@ func (a *Agent) serveAPI(ctx context.Context) error {
 
 // newAPI has the certificates of the node whose files are in etc, whichever that is at the time.
 func newAPI(etc string, log *slog.Logger) *agent.Server {
-	return &agent.Server{Log: log, Listen: func(ctx context.Context, address string) (net.Listener, error) {
+	suspect := func(caller *tls.ConnectionState) bool { return !pki.PeerIsTrusted(caller) }
+	return &agent.Server{Log: log, Suspects: suspect, Listen: func(ctx context.Context, address string) (net.Listener, error) {
 		config, err := agentTLS(etc)
 		if err != nil {
 			return nil, err
