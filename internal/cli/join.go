@@ -18,7 +18,9 @@ import (
 
 	"kuorum/internal/cluster"
 	"kuorum/internal/component"
+	"kuorum/internal/host"
 	"kuorum/internal/membership"
+	"kuorum/internal/pause"
 	"kuorum/internal/step"
 	"kuorum/internal/supervise"
 )
@@ -196,7 +198,13 @@ func (a *app) leaveAlone(ctx context.Context) error {
 		if err := nothingRuns(component.RecordDir); err != nil {
 			return err
 		}
-		return membership.Leave(component.EtcDir, component.VarDir)
+		if err := membership.Leave(component.EtcDir, component.VarDir); !errors.Is(err, host.ErrLocked) {
+			return err
+		}
+		if pause.For(ctx, tryEvery) { // the agent moves data, and answers nobody meanwhile
+			return a.leaveAlone(ctx)
+		}
+		err = host.ErrLocked
 	}
 	return &cluster.Problem{
 		What: "this node cannot be put away", Err: err,

@@ -44,7 +44,7 @@ func WriteFileOf(uid, gid int, path string, data []byte, mode fs.FileMode) error
 	if err := os.Rename(tmp.Name(), path); err != nil {
 		return errors.Join(notWritten(path, err), os.Remove(tmp.Name()))
 	}
-	return syncDir(dir)
+	return SyncDir(dir)
 }
 
 // Replaceable is nil if WriteFile could write path, as far as can be told without a change.
@@ -108,7 +108,7 @@ func RenameFile(from, to string) error {
 	if err := os.Rename(from, to); err != nil {
 		return notWritten(to, err)
 	}
-	return syncDir(filepath.Dir(to))
+	return SyncDir(filepath.Dir(to))
 }
 
 // RemoveFile removes path so that a machine that loses its power later does not have it again. One that is
@@ -117,7 +117,7 @@ func RemoveFile(path string) error {
 	if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	if err := syncDir(filepath.Dir(path)); !errors.Is(err, fs.ErrNotExist) {
+	if err := SyncDir(filepath.Dir(path)); !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
 	return nil // nor is its directory
@@ -148,7 +148,8 @@ func fill(f *os.File, data []byte, mode fs.FileMode) error {
 	return f.Sync()
 }
 
-func syncDir(dir string) error {
+// SyncDir blocks until the names in dir, as they are now, would outlast a power cut.
+func SyncDir(dir string) error {
 	d, err := os.Open(dir)
 	if err != nil {
 		return fmt.Errorf("cannot sync %s: %w", dir, err)

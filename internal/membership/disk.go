@@ -1,9 +1,11 @@
 package membership
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -25,10 +27,14 @@ const (
 	nameFile    = "node"
 	initialFile = "etcd-initial-cluster.json"
 	joiningFile = "joining"
+	leavingFile = "leaving" // nameFile, from the first step of Leave to the last
 )
 
 // leftDir is where, in the data directory, what a node leaves behind goes.
 const leftDir = "left"
+
+// leftLock is held, in the data directory, by who moves anything to leftDir: an agent may, and a command that finds none.
+const leftLock = "left.lock"
 
 // Directories of a node's data that are of its cluster alone.
 const (
@@ -131,28 +137,75 @@ func Joined(dir string) error {
 	return nil
 }
 
-// Leave makes the machine no node any more: first its name goes, then its keys
+// Leave makes the machine no node any more: first its name becomes the note that it leaves, then its keys
 // and etcd's data are moved to the directory left of data, in place of what an
 // earlier node left there, and so is its account of who led. Its key for WireGuard is
-// removed: two nodes may not have the same. Nothing of the node may run.
+// removed: two nodes may not have the same. Nothing of the node may run. If it is interrupted, Resume
+// completes it. The error is host.ErrLocked while another process puts something away.
 func Leave(dir, data string) error {
-	left := filepath.Join(data, leftDir)
-	etc := filepath.Join(left, "etc")
-	if _, err := os.Stat(filepath.Join(dir, nameFile)); err == nil { // no earlier attempt has put anything there
-		if err := os.RemoveAll(etc); err != nil {
-			return fmt.Errorf("cannot leave: %w", err)
-		}
-	}
-	if err := errors.Join(host.RemoveFile(filepath.Join(dir, nameFile)), os.MkdirAll(left, 0o700)); err != nil {
-		return fmt.Errorf("cannot leave: %w", err)
-	}
-	if err := moveContent(dir, etc); err != nil {
-		return fmt.Errorf("cannot leave: %w", err)
-	}
-	if err := errors.Join(putAway(data, etcdDir, ""), putAway(data, historyDir, ""), host.RemoveFile(filepath.Join(data, component.WireGuardKey))); err != nil {
+	if err := leaveLocked(dir, data); err != nil {
 		return fmt.Errorf("cannot leave: %w", err)
 	}
 	return nil
+}
+
+func leaveLocked(dir, data string) error {
+	lock, err := lockLeft(data)
+	if err != nil {
+		return err
+	}
+	defer lock.Close()
+	etc, name := filepath.Join(data, leftDir, "etc"), filepath.Join(dir, nameFile)
+	if _, err := os.Stat(name); err == nil { // no earlier attempt has put anything there
+		if err := os.RemoveAll(etc); err != nil {
+			return err
+		}
+		if err := host.RenameFile(name, filepath.Join(dir, leavingFile)); err != nil {
+			return err
+		}
+	}
+	if err := os.MkdirAll(filepath.Dir(etc), 0o700); err != nil {
+		return err
+	}
+	if err := moveContent(dir, etc, leavingFile); err != nil {
+		return err
+	}
+	if err := errors.Join(putAway(data, etcdDir, ""), putAway(data, historyDir, ""), host.RemoveFile(filepath.Join(data, component.WireGuardKey))); err != nil {
+		return err
+	}
+	return host.RemoveFile(filepath.Join(dir, leavingFile))
+}
+
+// lockLeft takes leftLock. It waits a moment for that: a child that its last holder was just starting has it until its exec.
+func lockLeft(data string) (io.Closer, error) {
+	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
+	defer cancel()
+	return host.AwaitLock(ctx, filepath.Join(data, leftLock))
+}
+
+// leaving tells whether Leave has begun, and not ended.
+func leaving(dir string) bool {
+	_, err := os.Stat(filepath.Join(dir, leavingFile))
+	return err == nil
+}
+
+// awaitPutAway waits for a Leave that is under way, as one is right after a removal. It refuses if that has failed.
+func awaitPutAway(ctx context.Context, dir, data string) error {
+	if !leaving(dir) {
+		return nil
+	}
+	lock, err := host.AwaitLock(ctx, filepath.Join(data, leftLock))
+	if err != nil {
+		return fmt.Errorf("cannot wait until the last node of this machine is put away: %w", err)
+	}
+	defer lock.Close()
+	if !leaving(dir) {
+		return nil
+	}
+	return &cluster.Problem{
+		What: "this machine has not put its last node away yet", Why: "the keys of that one may be in " + dir,
+		Do: "kuorum leave --force    (completes it, or says why it cannot)", Exit: cluster.ExitRefused,
+	}
 }
 
 // HasLeft tells whether Leave has come to its end: the machine has neither keys nor data of etcd in their places.
@@ -167,6 +220,11 @@ func HasLeft(dir, data string) bool {
 // before with the same suffix to its name. A link or a mount point stays, without what was in it.
 func putAway(data, name, suffix string) error {
 	from, to := filepath.Join(data, name), filepath.Join(data, leftDir, name+suffix)
+	defer func() { // The note that this is to be done goes next, and may be on another disk.
+		for _, dir := range []string{filepath.Dir(to), data, from} {
+			_ = host.SyncDir(dir) // one that is gone, or on a disk that has failed, must not keep the node
+		}
+	}()
 	if _, err := os.Stat(from); errors.Is(err, fs.ErrNotExist) {
 		return nil // an earlier attempt has done it
 	}
@@ -223,8 +281,8 @@ func setAside(dir, suffix string) error {
 
 // moveContent copies, since the directories may be on different file systems, and dir itself may be a mount
 // point. Entry by entry leaves dir, each as a whole and when its copy is sure to stay: what an interrupted attempt
-// has moved is in to alone, and stays there.
-func moveContent(dir, to string) error {
+// has moved is in to alone, and stays there. Entries with the names in but stay in dir.
+func moveContent(dir, to string, but ...string) error {
 	gone := filepath.Join(dir, ".gone") // what has been copied
 	if err := os.RemoveAll(gone); err != nil {
 		return err
@@ -233,7 +291,7 @@ func moveContent(dir, to string) error {
 	if err != nil {
 		return ignoreMissing(err)
 	}
-	for _, e := range entries {
+	for _, e := range slices.DeleteFunc(entries, func(e fs.DirEntry) bool { return slices.Contains(but, e.Name()) }) {
 		from := filepath.Join(dir, e.Name())
 		if err := copyEntry(from, filepath.Join(to, e.Name()), e.Type()); err != nil {
 			return err

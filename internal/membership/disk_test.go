@@ -5,13 +5,17 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"syscall"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/google/go-cmp/cmp"
 	"github.com/google/go-cmp/cmp/cmpopts"
 
 	"kuorum/internal/cluster"
 	"kuorum/internal/component"
+	"kuorum/internal/host"
 	"kuorum/internal/pki"
 )
 
@@ -178,4 +182,57 @@ func TestLeave(t *testing.T) {
 	member("etcd/member", "third")
 	must(t, Leave(dir, data))
 	reads("etcd/member/db", "third")
+}
+
+// TestLeaveIsCompleted by the next agent, and no join comes between: it would keep the keys of a server.
+func TestLeaveIsCompleted(t *testing.T) {
+	t.Parallel()
+	for _, blocked := range []string{"keys", "etcd"} {
+		dir, data, own := t.TempDir(), t.TempDir(), t.TempDir()
+		must(t, errors.Join(testDisk(t).Write(dir), os.Mkdir(filepath.Join(own, "member"), 0o700)))
+		// A pipe cannot be copied, and a link to itself not read.
+		obstacles := map[string]string{"keys": filepath.Join(dir, "pki", "pipe"), "etcd": filepath.Join(data, etcdDir)}
+		if blocked == "keys" {
+			must(t, syscall.Mkfifo(obstacles[blocked], 0o600))
+		} else {
+			must(t, os.Symlink(etcdDir, obstacles[blocked]))
+		}
+		if err := Leave(dir, data); err == nil || HasLeft(dir, data) {
+			t.Fatalf("%s cannot be put away: %v", blocked, err)
+		}
+		wants(t, (&Joiner{Dir: dir, Data: data, Servers: []string{"198.18.0.11"}}).checkMachine(t.Context()), cluster.ExitRefused, "has not put its last node away")
+		must(t, errors.Join(os.Remove(obstacles[blocked]), os.Rename(own, filepath.Join(data, etcdDir)), Resume(dir, data)))
+		_, key := os.Stat(filepath.Join(data, leftDir, "etc/pki/ca.key"))
+		_, member := os.Stat(filepath.Join(data, leftDir, "etcd/member"))
+		if err := errors.Join(key, member); err != nil || !HasLeft(dir, data) {
+			t.Errorf("stopped at %s, it has not left: %v", blocked, err)
+		}
+	}
+}
+
+// TestOneLeaveAtATime: a command beside the agent would remove the copy of what that is about to delete.
+func TestOneLeaveAtATime(t *testing.T) {
+	t.Parallel()
+	dir, data := t.TempDir(), t.TempDir()
+	must(t, testDisk(t).Write(dir))
+	lock, err := host.LockExclusive(filepath.Join(data, leftLock))
+	must(t, err)
+	defer lock.Close()
+	for _, err := range []error{Leave(dir, data), StartOver(dir, data, component.InitialCluster{})} {
+		if _, node := Read(dir); !errors.Is(err, host.ErrLocked) || node != nil {
+			t.Errorf("%v, and the node: %v", err, node)
+		}
+	}
+}
+
+// TestJoinWaitsForALeave: the machine is no node from its first step on, and a script joins it again at once.
+func TestJoinWaitsForALeave(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		dir, data := t.TempDir(), t.TempDir()
+		lock, err := host.LockExclusive(filepath.Join(data, leftLock))
+		must(t, errors.Join(err, os.WriteFile(filepath.Join(dir, leavingFile), nil, 0o600)))
+		time.AfterFunc(time.Second, func() { _, _ = os.Remove(filepath.Join(dir, leavingFile)), lock.Close() })
+		must(t, awaitPutAway(t.Context(), dir, data))
+	})
 }

@@ -82,6 +82,9 @@ func (j *Joiner) checkMachine(ctx context.Context) error {
 	if !errors.Is(err, ErrNoNode) {
 		return err
 	}
+	if err := awaitPutAway(ctx, j.Dir, j.Data); err != nil {
+		return err
+	}
 	member := filepath.Join(j.Data, "etcd", "member")
 	if _, err := os.Stat(member); err == nil {
 		return &cluster.Problem{

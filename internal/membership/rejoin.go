@@ -319,9 +319,12 @@ func StartOver(dir, data string, initial component.InitialCluster) error {
 	return Resume(dir, data)
 }
 
-// Resume completes a StartOver that was interrupted, if there is one. Call it before anything
-// of the node is started.
+// Resume completes a StartOver or a Leave that was interrupted, if there is one. Call it before anything
+// of the node is started. The error is host.ErrLocked while another process puts something away.
 func Resume(dir, data string) error {
+	if leaving(dir) {
+		return Leave(dir, data)
+	}
 	text, err := os.ReadFile(filepath.Join(dir, startOverFile))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -329,6 +332,11 @@ func Resume(dir, data string) error {
 	if err != nil {
 		return fmt.Errorf("cannot read how etcd starts over: %w", err)
 	}
+	lock, err := lockLeft(data)
+	if err != nil {
+		return fmt.Errorf("cannot move etcd's data aside: %w", err)
+	}
+	defer lock.Close()
 	disk, err := Read(dir)
 	if err != nil {
 		return err

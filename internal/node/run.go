@@ -141,14 +141,11 @@ func (a *Agent) depart(ctx context.Context) bool {
 // putAway makes this machine none of the cluster's any more. Nothing of the node may run.
 func (a *Agent) putAway(ctx context.Context) error {
 	a.options.Log.Warn("the cluster has removed this node: its state is put away", "in", component.VarDir+"/left")
-	if err := membership.Leave(component.EtcDir, component.VarDir); err != nil {
-		return err
-	}
-	_ = os.Remove(component.BallastFile) // not every node has one, and it is in nobody's way
+	_ = os.Remove(component.BallastFile) // not every node has one; its room is for the copies, on a disk that is full
 	if err := a.forgetNetwork(ctx); err != nil {
 		a.options.Log.Warn("something of the cluster's network stays on this machine until it starts again", "error", err)
 	}
-	return nil
+	return membership.Leave(component.EtcDir, component.VarDir) // last: the next agent can finish this, and knows of no cluster
 }
 
 const (

@@ -162,6 +162,9 @@ func (l *lab) awaitSpare(t *testing.T, machine string) {
 		if l.isNode(machine) {
 			return fmt.Errorf("%s is still a node", machine)
 		}
+		if _, err := os.Stat(l.disk(machine, "etc/kuorum/leaving")); err == nil {
+			return fmt.Errorf("%s is not put away yet", machine)
+		}
 		return nil
 	})
 	if r := l.tryOn(t, machine, "pgrep", "-l", "etcd|kube|containerd|flannel|coredns|pause"); r.out != "" {
