@@ -307,7 +307,7 @@ func allTakePart(voters []cluster.Voter, joining cluster.Node) error {
 	}
 	return &cluster.Problem{
 		What: "no " + what + " can join while a voter is missing: " + strings.Join(missing, ", "),
-		Why:  "etcd adds no member then: " + cluster.SumOf(voters).String(),
+		Why:  "members are added only while all take part: " + cluster.SumOf(voters).String(),
 		Do:   "bring it back (kuorum status), or remove it: kuorum node remove " + missing[0], Exit: cluster.ExitRefused,
 	}
 }
@@ -319,7 +319,7 @@ func othersTakePart(voters []cluster.Voter, node cluster.Node) error {
 	if len(missing) == 0 {
 		return nil
 	}
-	return notReplaced(node, "etcd adds no member while a voter is missing: "+strings.Join(missing, ", "),
+	return notReplaced(node, "no member is added while a voter is missing: "+strings.Join(missing, ", "),
 		"bring it back (kuorum status). If its machine is lost for good: kuorum node remove "+missing[0]+
 			". If it needs a rebuild too, or an alarm stops all writes: kuorum etcd remove "+missing[0]+". Then again")
 }

@@ -175,7 +175,7 @@ func TestAllTakePart(t *testing.T) {
 	t.Parallel()
 	server := func(name string) cluster.Node { return cluster.Node{Name: name, Role: cluster.RoleServer} }
 	voters := []cluster.Voter{{Name: "cp1", Healthy: true}, {Name: "cp2"}, {Name: "cp3", Healthy: true}}
-	wants(t, allTakePart(voters, server("cp4")), cluster.ExitRefused, "a voter is missing: cp2: etcd adds no member then: 3 voters, 2 healthy")
+	wants(t, allTakePart(voters, server("cp4")), cluster.ExitRefused, "a voter is missing: cp2: members are added only while all take part: 3 voters, 2 healthy")
 	if err := allTakePart(voters, server("cp2")); err != nil {
 		t.Errorf("the dead one cannot be replaced: %v", err)
 	}
