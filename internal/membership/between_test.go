@@ -203,7 +203,7 @@ func TestRemovedNodeIsNotRebuilt(t *testing.T) {
 	w := newWorld(t, 2)
 	w.livesAsLeader(t)
 	must(t, Disk{Spec: w.spec, Name: "cp1"}.Write(w.service.Dir))
-	_, err := w.service.Remove(within(t), Removal{Name: "cp2"})
+	_, err := w.service.Remove(within(t), w.now(t), Removal{Name: "cp2"})
 	must(t, err)
 	_, err = w.service.Rejoin(within(t), RejoinRequest{Name: "cp2"})
 	w.falls(t, "cp2")
@@ -235,7 +235,7 @@ func TestLastBalancerStaysWhileAnotherJoins(t *testing.T) {
 		return cluster.Parse("test", []byte("apiVersion: kuorum.dev/v1alpha1\nkind: Cluster\nmetadata: {name: demo}\nspec: {servers: 1, endpoint: {type: haproxy}}\n"))
 	}))
 	remove := func(name string) error {
-		_, err := w.service.Remove(within(t), Removal{Name: name})
+		_, err := w.service.Remove(within(t), w.now(t), Removal{Name: name})
 		return err
 	}
 	instead, _ := w.asks(t, cluster.RoleBalancer, "lb2", "198.18.0.151")
@@ -287,4 +287,35 @@ func TestTokenIsForOneAddress(t *testing.T) {
 	second.Token = first.Token
 	_, err := w.service.Join(within(t), second)
 	wants(t, err, cluster.ExitRefused, "it was used at 198.18.0.150")
+}
+
+// TestDiscardedMachineStaysGone: the removal of the node that it was to replace must not make it one to wait for.
+func TestDiscardedMachineStaysGone(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, 1)
+	w.livesAsLeader(t)
+	w.workerJoins(t, "w1", "198.18.0.150")
+	discarded, _ := w.now(t).Node("w1")
+	w.falls(t, "w1")
+	must(t, w.service.sweep(within(t)))
+	restored, _ := w.now(t).Node("w1")
+	_, err := w.service.strike(within(t), restored)
+	must(t, err)
+	if gone, err := w.service.Register.Gone(within(t), "w1"); err != nil || gone < discarded.Moved.Times {
+		t.Errorf("gone up to %d, %v: that machine is number %d", gone, err, discarded.Moved.Times)
+	}
+}
+
+// TestJoinWithoutItsLearner ends at once: an etcd that was taken off the list will never answer.
+func TestJoinWithoutItsLearner(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, 1)
+	w.livesAsLeader(t)
+	r := request(w.token(t, cluster.RoleServer), "cp2", cluster.RoleServer, "198.18.0.12")
+	_, err := w.service.Join(within(t), r)
+	must(t, err)
+	learner, err := w.service.memberAt(within(t), peerURL(r.node()))
+	must(t, errors.Join(err, w.service.removeSettled(within(t), learner.ID)))
+	_, err = w.service.Progress(within(t), Report{Name: "cp2"})
+	wants(t, err, cluster.ExitRefused, "taken back")
 }

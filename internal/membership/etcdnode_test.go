@@ -149,20 +149,20 @@ func TestRemoveEtcdApart(t *testing.T) {
 	t.Parallel()
 	w := newWorldApart(t, 2, 3) // e2 is in cluster.yaml, and no member
 	w.livesAsLeader(t)
-	sums, err := w.service.Remove(within(t), Removal{Name: "cp3"})
+	sums, err := w.service.Remove(within(t), w.now(t), Removal{Name: "cp3"})
 	must(t, err)
 	if sums.Before.Voters != 1 || sums.After != sums.Before {
 		t.Errorf("a server without a member costs votes: %+v", sums)
 	}
-	_, err = w.service.Remove(within(t), Removal{Name: "e1"})
+	_, err = w.service.Remove(within(t), w.now(t), Removal{Name: "e1"})
 	wants(t, err, cluster.ExitRefused, "etcd would lose its quorum")
 	begin := time.Now()
-	_, err = w.service.Remove(within(t), Removal{Name: "e2"})
+	_, err = w.service.Remove(within(t), w.now(t), Removal{Name: "e2"})
 	must(t, err)
 	if took := time.Since(begin); took > leaveLife/2 {
 		t.Errorf("it was waited for, for %v", took)
 	}
-	_, err = w.service.Remove(within(t), Removal{Name: "e1", Force: true})
+	_, err = w.service.Remove(within(t), w.now(t), Removal{Name: "e1", Force: true})
 	wants(t, err, cluster.ExitRefused, "the last etcd node")
 	var names []string
 	for _, n := range w.now(t).Spec.Nodes {

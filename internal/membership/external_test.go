@@ -156,7 +156,7 @@ func TestMembershipWithEtcdOfSomebodyElse(t *testing.T) {
 	}
 
 	for _, name := range []string{"cp1", "cp4", "w1"} {
-		sums, err := w.service.Remove(within(t), Removal{Name: name})
+		sums, err := w.service.Remove(within(t), w.now(t), Removal{Name: name})
 		if err != nil || sums.After != sums.Before {
 			t.Errorf("removing %s: %+v, %v", name, sums, err)
 		}

@@ -37,7 +37,7 @@ func TestInterruptedRemoval(t *testing.T) {
 	t.Parallel()
 	for name, finish := range map[string]func(*world) error{
 		"asked again": func(w *world) error {
-			_, err := w.service.Remove(within(t), Removal{Name: "cp2"})
+			_, err := w.service.Remove(within(t), w.now(t), Removal{Name: "cp2"})
 			return err
 		},
 		"swept": func(w *world) error { return w.service.sweepLeaves(within(t), time.Now().Add(time.Hour)) },
@@ -48,7 +48,7 @@ func TestInterruptedRemoval(t *testing.T) {
 		if keys, urls := w.left(t); len(urls) != 2 || !slices.Contains(keys, leavePrefix+"cp2") {
 			t.Fatalf("%s: swept at once: %q %q", name, keys, urls)
 		}
-		if got, err := w.service.Remove(within(t), RemovalOf(url.Values{"name": {"cp2"}})); err != nil || got != (Removed{}) {
+		if got, err := w.service.Remove(within(t), w.now(t), RemovalOf(url.Values{"name": {"cp2"}})); err != nil || got != (Removed{}) {
 			t.Errorf("%s: asked what it would do: %+v, %v", name, got, err)
 		}
 		if keys, urls := w.left(t); len(urls) != 2 || !slices.Contains(keys, leavePrefix+"cp2") {
@@ -67,7 +67,7 @@ func TestObjectIsRemovedLater(t *testing.T) {
 	w, _ := struck(t)
 	remove := w.service.DeleteNode
 	w.service.DeleteNode = func(context.Context, string) error { return errors.New("the API is away") }
-	if _, err := w.service.Remove(within(t), Removal{Name: "cp2"}); err == nil {
+	if _, err := w.service.Remove(within(t), w.now(t), Removal{Name: "cp2"}); err == nil {
 		t.Error("it is said to be gone")
 	}
 	w.service.DeleteNode = remove

@@ -131,15 +131,14 @@ func (s *Service) memberAt(ctx context.Context, url string) (cluster.EtcdMember,
 // promote gives the learner of a join its vote when it has caught up. Which
 // member that is, and whether it votes, the member list says and not the machine.
 func (s *Service) promote(ctx context.Context, j join, r Report) (Progress, error) {
-	if !answers(r) {
-		return Progress{Waits: "its etcd does not answer yet"}, nil
-	}
 	m, err := s.memberAt(ctx, j.PeerURL)
 	switch {
 	case err != nil:
 		return Progress{}, err
 	case m.ID == "":
 		return Progress{}, takenBack(j.Name) // somebody took its member off the list
+	case !answers(r):
+		return Progress{Waits: "its etcd does not answer yet"}, nil
 	case !m.Learner:
 		return Progress{Done: true}, nil
 	}

@@ -28,12 +28,8 @@ const (
 // member list, and its object out of Kubernetes. A server or worker that lives leaves its pods' Services and the virtual routers
 // before. A server sees the first, stops all but etcd so that its clients go elsewhere in peace, and says
 // so (Left); an etcd node has nothing else to stop. It refuses (exit 5) what would cost the quorum, unless forced, and
-// to remove the server that is asked, since it could not tell the end.
-func (s *Service) Remove(ctx context.Context, r Removal) (Removed, error) {
-	spec, err := s.Register.Spec(ctx)
-	if err != nil {
-		return Removed{}, err
-	}
+// to remove the server that is asked, since it could not tell the end. spec is the register's, by which the caller was judged.
+func (s *Service) Remove(ctx context.Context, spec *cluster.Spec, r Removal) (Removed, error) {
 	node, ok := spec.Node(r.Name)
 	if !ok {
 		return Removed{}, s.removeAgain(ctx, spec, r)
@@ -146,7 +142,8 @@ func (s *Service) strike(ctx context.Context, node cluster.Node) (leave, error) 
 		return leave{}, err
 	}
 	_, err = s.Register.edit(ctx, "remove "+node.Name+" from cluster.yaml", func(spec *cluster.Spec) (*cluster.Spec, []etcd.Change, error) {
-		if _, listed := spec.Node(node.Name); !listed {
+		now, listed := spec.Node(node.Name)
+		if !listed {
 			return spec, nil, nil // another order came first, and has noted which node it was
 		}
 		joins, _, err := s.Register.joins(ctx)
@@ -157,7 +154,11 @@ func (s *Service) strike(ctx context.Context, node cluster.Node) (leave, error) 
 		if err != nil {
 			return nil, nil, err
 		}
-		changes = append(changes, gone(spec, node.Name), etcd.Change{Key: leavePrefix + node.Name, Value: note, Always: true})
+		noted, err := s.Register.Gone(ctx, node.Name) // of a younger machine, if its join in this one's place was taken back
+		if err != nil {
+			return nil, nil, err
+		}
+		changes = append(changes, gone(node.Name, max(noted, now.Moved.Times)), etcd.Change{Key: leavePrefix + node.Name, Value: note, Always: true})
 		next, err := s.without(ctx, spec, node.Name)
 		return next, append(changes, forget(node.Name)...), err
 	})

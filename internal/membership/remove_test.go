@@ -147,7 +147,7 @@ func TestGone(t *testing.T) {
 	expect("after its join was taken back", 0)
 	w.workerJoins(t, "w2", "198.18.0.112")
 	expect("in the cluster again, and younger", 0)
-	_, err := w.service.Remove(within(t), Removal{Name: "w2"})
+	_, err := w.service.Remove(within(t), w.now(t), Removal{Name: "w2"})
 	must(t, err)
 	expect("removed", 1)
 }
@@ -252,7 +252,7 @@ func TestRemove(t *testing.T) {
 	w.livesAsLeader(t)
 	_, err := w.service.Etcd.AddLearner(within(t), "https://198.18.0.12:2380")
 	must(t, err)
-	remove := func(r Removal) (Removed, error) { return w.service.Remove(within(t), r) }
+	remove := func(r Removal) (Removed, error) { return w.service.Remove(within(t), w.now(t), r) }
 	_, err = remove(Removal{Name: "nobody"})
 	wants(t, err, cluster.ExitUsage, `no node "nobody": its nodes are cp1, cp2, w1`)
 	_, err = remove(Removal{Name: "cp1", Force: true})
@@ -311,7 +311,7 @@ func TestRemoveHasTheNodeWithdraw(t *testing.T) {
 				rw.WriteHeader(c.code)
 			})
 			w.answers(t, c.node, mux)
-			_, err = w.service.Remove(within(t), Removal{Name: c.node})
+			_, err = w.service.Remove(within(t), w.now(t), Removal{Name: c.node})
 			must(t, err)
 			if _, in := w.now(t).Node(c.node); in || len(listed) != 1 || !<-listed {
 				t.Errorf("it is on the list: %v; or it was not asked once, while it was", in)
@@ -333,7 +333,7 @@ func TestSlowNodeWithdraws(t *testing.T) {
 	})
 	mux.HandleFunc("POST "+WithdrawPath, func(http.ResponseWriter, *http.Request) { withdrawn.Store(true) })
 	w.answers(t, "w1", mux)
-	if _, err := w.service.Remove(within(t), Removal{Name: "w1"}); err != nil || !withdrawn.Load() {
+	if _, err := w.service.Remove(within(t), w.now(t), Removal{Name: "w1"}); err != nil || !withdrawn.Load() {
 		t.Errorf("it has withdrawn: %v; the removal ends with %v", withdrawn.Load(), err)
 	}
 }
@@ -350,7 +350,7 @@ func TestVoterFailsWhileAnotherWithdraws(t *testing.T) {
 	mux.HandleFunc("GET "+agent.StatusPath, func(rw http.ResponseWriter, _ *http.Request) { _, _ = rw.Write([]byte("{}")) })
 	mux.HandleFunc("POST "+WithdrawPath, func(http.ResponseWriter, *http.Request) { withdrawn.Store(true) })
 	w.answers(t, "cp2", mux)
-	_, err := w.service.Remove(within(t), Removal{Name: "cp2"})
+	_, err := w.service.Remove(within(t), w.now(t), Removal{Name: "cp2"})
 	wants(t, err, cluster.ExitRefused, "refused to remove cp2")
 	if !withdrawn.Load() || !cmp.Equal(w.now(t), w.spec) {
 		t.Error("it was refused at first, or the refusal did something")
@@ -364,9 +364,9 @@ func TestRemoveGuardsTheQuorum(t *testing.T) {
 	w := newWorld(t, 2)
 	w.livesAsLeader(t)
 	w.service.Self = "cp2"
-	_, err := w.service.Remove(within(t), Removal{Name: "cp1"})
+	_, err := w.service.Remove(within(t), w.now(t), Removal{Name: "cp1"})
 	wants(t, err, cluster.ExitRefused, "refused to remove cp1: etcd would lose its quorum")
-	if _, err := w.service.Remove(within(t), Removal{Name: "cp1", Force: true, Dry: true}); err != nil {
+	if _, err := w.service.Remove(within(t), w.now(t), Removal{Name: "cp1", Force: true, Dry: true}); err != nil {
 		t.Errorf("force does not: %v", err)
 	}
 	if _, urls := w.left(t); len(urls) != 1 || !cmp.Equal(w.now(t), w.spec) {
@@ -379,7 +379,7 @@ func TestRemoveWhenAgentsAreSilent(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, 2)
 	w.service.Self = "cp2"
-	_, err := w.service.Remove(within(t), Removal{Name: "cp1"})
+	_, err := w.service.Remove(within(t), w.now(t), Removal{Name: "cp1"})
 	wants(t, err, cluster.ExitRefused, "refused to remove cp1: nobody knows whether etcd would keep its quorum")
 	if !cmp.Equal(w.now(t), w.spec) {
 		t.Error("a refusal did something")
@@ -396,7 +396,7 @@ func TestWorkerHasNoWordInTheGuard(t *testing.T) {
 		return cluster.NodeStatus{Name: "w1", Role: cluster.RoleWorker, Etcd: &lie, Time: time.Now()}
 	})
 	w.service.Self = "cp2"
-	_, err := w.service.Remove(within(t), Removal{Name: "cp1", Dry: true})
+	_, err := w.service.Remove(within(t), w.now(t), Removal{Name: "cp1", Dry: true})
 	wants(t, err, cluster.ExitRefused, "etcd would lose its quorum")
 }
 
@@ -426,7 +426,7 @@ func TestRemoveWhileAJoinWaitsForItsLearner(t *testing.T) {
 	a := attempt{Request: request(w.token(t, cluster.RoleServer), "cp2", cluster.RoleServer, "198.18.0.12"), lease: lease}
 	_, err = w.service.enter(within(t), a)
 	must(t, err)
-	_, err = w.service.Remove(within(t), Removal{Name: "cp2"})
+	_, err = w.service.Remove(within(t), w.now(t), Removal{Name: "cp2"})
 	must(t, err)
 	wants(t, w.service.addLearner(within(t), a.node(), lease), cluster.ExitRefused, "taken back")
 	if keys, urls := w.left(t); len(keys) != 0 || len(urls) != 1 {
@@ -440,7 +440,7 @@ func TestRemoveEndsAJoin(t *testing.T) {
 	w := newWorld(t, 1)
 	r := w.workerJoins(t, "w2", "198.18.0.112")
 	w.service.Self = "cp9"
-	_, err := w.service.Remove(within(t), Removal{Name: "w2"})
+	_, err := w.service.Remove(within(t), w.now(t), Removal{Name: "w2"})
 	must(t, err)
 	if keys, _ := w.left(t); len(keys) != 0 || !cmp.Equal(w.now(t), w.spec) {
 		t.Errorf("left: %q", keys)

@@ -198,15 +198,14 @@ func (s *Service) removeLearner(ctx context.Context, j join) (voter bool, err er
 func undone(spec *cluster.Spec, j join) []etcd.Change {
 	changes := []etcd.Change{{Key: markPrefix + j.Name, Always: true}}
 	if n, _ := spec.Node(j.Name); j.Replaces == nil || n.Moved.Times > j.Replaces.Moved.Times {
-		changes = append(changes, gone(spec, j.Name))
+		changes = append(changes, gone(j.Name, n.Moved.Times))
 	}
 	return changes
 }
 
-// gone notes that a node of spec is to leave when it hears that it is on the list no more.
-func gone(spec *cluster.Spec, name string) etcd.Change {
-	n, _ := spec.Node(name)
-	return etcd.Change{Key: gonePrefix + name, Value: strconv.AppendInt(nil, int64(n.Moved.Times), 10), Always: true}
+// gone notes that machines of that name, up to that Moved.Times, are to leave when they hear that they are on the list no more.
+func gone(name string, times int) etcd.Change {
+	return etcd.Change{Key: gonePrefix + name, Value: strconv.AppendInt(nil, int64(times), 10), Always: true}
 }
 
 // forget removes what is known of a join.

@@ -65,10 +65,14 @@ func (s *server) memberAPI(mux *http.ServeMux) {
 		return s.members.Progress(r.Context(), in)
 	}))
 	remove := func(r *http.Request, in membership.Removal) (membership.Removed, error) {
-		if err := s.speaksFor(r, in.Name); err != nil {
+		spec, err := s.members.Register.Spec(r.Context()) // once: by the next look another machine may have the caller's name
+		if err == nil {
+			err = speaksIn(r, spec, in.Name)
+		}
+		if err != nil {
 			return membership.Removed{}, err
 		}
-		return s.members.Remove(r.Context(), in)
+		return s.members.Remove(r.Context(), spec, in)
 	}
 	mux.HandleFunc("POST "+membership.RemovePath, serve(remove))
 	mux.HandleFunc("GET "+membership.RemovePath, serve(func(r *http.Request, _ nothing) (membership.Removed, error) {
@@ -125,17 +129,22 @@ func isNode(r *http.Request, spec *cluster.Spec, name string) bool {
 // administrator, a server, or the node itself, also one that was removed. Only the register
 // can say that: the server's own cluster.yaml may not know yet who has the name now.
 func (s *server) speaksFor(r *http.Request, name string) error {
-	caller, group, _ := pki.Peer(r.TLS)
-	if group == pki.GroupAdmins {
-		return nil
+	if _, group, _ := pki.Peer(r.TLS); group == pki.GroupAdmins {
+		return nil // also while etcd does not answer
 	}
 	spec, err := s.members.Register.Spec(r.Context())
 	if err != nil {
 		return err
 	}
+	return speaksIn(r, spec, name)
+}
+
+// speaksIn is speaksFor by a cluster.yaml that was read from the register.
+func speaksIn(r *http.Request, spec *cluster.Spec, name string) error {
+	caller, group, _ := pki.Peer(r.TLS)
 	n, ok := spec.Node(pki.AgentNode(caller))
 	removed := !ok && name != "" && pki.AgentNode(caller) == name
-	if removed || isNode(r, spec, name) || ok && n.Role == cluster.RoleServer && pki.PeerIsServer(r.TLS) {
+	if group == pki.GroupAdmins || removed || isNode(r, spec, name) || ok && n.Role == cluster.RoleServer && pki.PeerIsServer(r.TLS) {
 		return nil
 	}
 	return &cluster.Problem{
