@@ -293,10 +293,7 @@ func (a *Agent) withdraw(ctx context.Context, away time.Duration, stays func(con
 		a.countUntil(withdrawn)
 		a.shutDownPods(inDoubt)
 		if a.server != nil {
-			limited, cancel := context.WithTimeout(r.Context(), yieldPatience)
-			defer cancel()
-			a.yieldVIP(limited)
-			a.yieldLeases(limited)
+			atOnce(r.Context(), yieldPatience, a.yieldVIP, a.yieldLeases)
 		}
 		context.AfterFunc(withdrawn, a.tables.Load().Bypass(ctx)) // for pods that containerd has not ended
 		if err := a.supervisor.Hold(withdrawn, "endpoint"); err != nil {
@@ -309,7 +306,13 @@ func (a *Agent) withdraw(ctx context.Context, away time.Duration, stays func(con
 
 // stays is nil when a quorum has this node in cluster.yaml.
 func (a *Agent) stays(ctx context.Context) error {
-	spec, err := a.quorumSpec(ctx)
+	ask := a.quorumSpec
+	if a.server != nil && len(a.otherServers()) == 0 { // the other one was removed in its place
+		limited, cancel := context.WithTimeout(ctx, askPatience)
+		defer cancel()
+		ctx, ask = limited, a.server.members.Register.Spec
+	}
+	spec, err := ask(ctx)
 	if err == nil && !a.isIn(spec) {
 		return errRemoved
 	}
@@ -351,7 +354,11 @@ func (a *Agent) shutDownPods(ctx context.Context) {
 		await(ctx, time.Second, func() bool { pid, _ := a.supervisor.Runs("kubelet"); return pid != 0 })
 	}
 	context.AfterFunc(ctx, func() { a.podsAway.Add(-1) })
-	if err := a.supervisor.Hold(ctx, "kubelet"); err != nil {
+	end := a.supervisor.Hold
+	if a.place.astray { // nobody supervises it, nor starts it again
+		end = a.stopOnly
+	}
+	if err := end(ctx, "kubelet"); err != nil {
 		a.options.Log.Info("kubelet may come back, and start its pods again", "reason", err)
 	}
 	if err := a.announceAndTerminate(ctx); err != nil {

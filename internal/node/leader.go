@@ -170,13 +170,20 @@ func (a *Agent) yieldLeads(ctx context.Context) {
 	if a.server == nil || a.place.astray || !a.joined() || len(a.spec.Load().Servers()) < 2 {
 		return
 	}
-	limited, cancel := context.WithTimeout(ctx, yieldPatience)
+	var api sync.WaitGroup
+	api.Go(func() { a.yieldAPI(ctx) })
+	atOnce(ctx, yieldPatience, a.yieldVIP, a.yieldService, a.yieldLeases)
+	api.Wait()
+}
+
+// atOnce gives each task all of that time: one that waits for a silent server takes none of another's.
+func atOnce(ctx context.Context, patience time.Duration, tasks ...func(context.Context)) {
+	limited, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
 	var all sync.WaitGroup
-	all.Go(func() { a.yieldVIP(limited) })
-	all.Go(func() { a.yieldService(limited) })
-	all.Go(func() { a.yieldAPI(ctx) })
-	all.Go(func() { a.yieldLeases(limited) })
+	for _, task := range tasks {
+		all.Go(func() { task(limited) })
+	}
 	all.Wait()
 }
 
@@ -195,14 +202,6 @@ func (a *Agent) yieldLeases(ctx context.Context) {
 		})
 	}
 	all.Wait()
-}
-
-// stopComponents ends the balancer late: requests that are under way pass through it,
-// and an API server that stops in order needs a moment to send its clients away. flanneld is the last: the balancer
-// may hold the addresses of Services, and where flanneld does WireGuard's part their packets pass through it.
-func (a *Agent) stopComponents(ctx context.Context) error {
-	defer a.dropAddresses()
-	return errors.Join(a.supervisor.Stop(ctx, "endpoint", "flannel"), a.supervisor.Stop(ctx, "flannel"), a.supervisor.Stop(ctx))
 }
 
 // yieldAPI has the balancers of all servers and workers send the clients of this one's API server

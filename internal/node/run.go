@@ -374,14 +374,19 @@ func (a *Agent) dropVIP(ctx context.Context) {
 	}
 	defer a.dropAddresses()
 	for _, name := range []string{cluster.ControllerManagerName, cluster.SchedulerName, "endpoint"} {
-		var keep []string
-		for _, c := range a.components {
-			if c.Name != name {
-				keep = append(keep, c.Name)
-			}
-		}
-		if err := a.supervisor.Stop(ctx, keep...); err != nil {
+		if err := a.stopOnly(ctx, name); err != nil {
 			a.options.Log.Warn("cannot stop a component of a removed server", "component", name, "error", err)
 		}
 	}
+}
+
+// stopOnly ends one component, while the supervisor does not run.
+func (a *Agent) stopOnly(ctx context.Context, name string) error {
+	var keep []string
+	for _, c := range a.components {
+		if c.Name != name {
+			keep = append(keep, c.Name)
+		}
+	}
+	return a.supervisor.Stop(ctx, keep...)
 }

@@ -382,3 +382,14 @@ func link(target, path string) error {
 	}
 	return nil
 }
+
+// stopComponents ends the balancer late: requests that are under way pass through it,
+// and an API server that stops in order needs a moment to send its clients away. flanneld is the last: the balancer
+// may hold the addresses of Services, and where flanneld does WireGuard's part their packets pass through it.
+// It has a minute of its own, however much of ctx was spent on servers that are silent.
+func (a *Agent) stopComponents(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Minute)
+	defer cancel()
+	defer a.dropAddresses()
+	return errors.Join(a.supervisor.Stop(ctx, "endpoint", "flannel"), a.supervisor.Stop(ctx, "flannel"), a.supervisor.Stop(ctx))
+}
