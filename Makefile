@@ -68,9 +68,11 @@ smoke: needs bundle build runner ## run some specs of upstream's conformance sui
 
 # The variable of that name as one word of the shell, whatever is in it.
 verbatim = '$(subst ','\'',$(value $1))'
+# Nothing, if the variable of that name is not set, or says no.
+on = $(filter-out 0 no false,$($1))
 
 conformance: needs bundle build runner ## run all of it: FOCUS=REGEXP SKIP=REGEXP TIMES=N RESUME=1 NETWORK=vxlan|host-gw DISRUPTIVE=1 SCTP=1
-	$(runner) -focus $(call verbatim,FOCUS) -skip $(call verbatim,SKIP) $(if $(TIMES),-times $(TIMES)) $(if $(RESUME),-resume) $(if $(NETWORK),-network $(NETWORK)) $(if $(DISRUPTIVE),-disruptive) $(if $(SCTP),-sctp)
+	$(runner) -focus $(call verbatim,FOCUS) -skip $(call verbatim,SKIP) $(if $(TIMES),-times $(TIMES)) $(if $(call on,RESUME),-resume) $(if $(NETWORK),-network $(NETWORK)) $(if $(call on,DISRUPTIVE),-disruptive) $(if $(call on,SCTP),-sctp)
 
 lint: ## check style, with .golangci.yml
 	$(lint) run ./...

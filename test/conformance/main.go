@@ -195,20 +195,7 @@ func (p place) runInLab(ctx context.Context, o options) error {
 	// A thread cannot take its process along into another network, but a new program can.
 	inside := p.command(ctx, "nsenter", append([]string{"--net=/proc/" + strconv.Itoa(pid) + "/ns/net", os.Args[0], "-inside"}, os.Args[1:]...)...)
 	inside.Cancel = func() error { return inside.Process.Signal(os.Interrupt) }
-	err = inside.Run()
-	if err != nil && ctx.Err() == nil {
-		return errors.Join(err, p.keepEvidence(ctx))
-	}
-	return err
-}
-
-// keepEvidence saves what would go with the lab. That doctor finds something is no error here, nor is an API that does not answer.
-func (p place) keepEvidence(ctx context.Context) error {
-	logs, events := filepath.Join(p.results, "lab.tar.gz"), filepath.Join(p.results, "events.yaml")
-	_ = p.program(ctx, "-c", labName, "doctor", "--support", logs).Run()
-	text, _ := p.program(ctx, "-c", labName, "kubectl", "get", "events", "--all-namespaces", "--output=yaml", "--request-timeout=30s").CombinedOutput()
-	fmt.Fprintf(os.Stderr, "logs of the lab's machines: %s\nevents of the cluster: %s\n", logs, events)
-	return os.WriteFile(events, text, 0o644)
+	return inside.Run()
 }
 
 // secondTries is how many specs of the smoke subset may fail at their first try. A spec does not repeat a request that

@@ -25,10 +25,22 @@ const floods = "e2e/apimachinery/mutatingadmissionpolicy.go"
 // to three minutes more, and nobody can tell whether a lab gets slower.
 const seed = "1798072674"
 
+// stamp is the layout of times in the names of files, which sorts them.
+const stamp = "20060102T150405"
+
 // runSuite runs the specs that have not passed in these results yet, and judges them and what they leave behind. previous is
-// the baseline of the run before, if any.
-func (p place) runSuite(ctx context.Context, o options, previous baseline) error {
+// the baseline of the run before, if any. A run that fails keeps the lab's logs.
+func (p place) runSuite(ctx context.Context, o options, previous baseline) (err error) {
 	if err := os.MkdirAll(p.results, 0o755); err != nil {
+		return err
+	}
+	defer func() {
+		if err != nil && ctx.Err() == nil {
+			err = errors.Join(err, p.keepEvidence(ctx))
+		}
+	}()
+	earlier, err := readOutcomes(p.results)
+	if err != nil {
 		return err
 	}
 	before, err := p.baseline(ctx, previous)
@@ -36,7 +48,7 @@ func (p place) runSuite(ctx context.Context, o options, previous baseline) error
 		return err
 	}
 	start := time.Now()
-	chosen, err := p.runSpecs(ctx, o, len(before.Machines))
+	chosen, err := p.runSpecs(ctx, o, len(before.Machines), earlier)
 	if err != nil {
 		return err
 	}
@@ -45,6 +57,9 @@ func (p place) runSuite(ctx context.Context, o options, previous baseline) error
 		return err
 	}
 	summary := all.summary() + fmt.Sprintf("\n%s by the clock, %d at a time\n", time.Since(start).Round(time.Second), o.procs)
+	if n := earlier.count(passed); n > 0 {
+		summary += fmt.Sprintf("%d had passed earlier, maybe with another build of kuorum, and were not run again\n", n)
+	}
 	left, leftErr := p.settle(ctx, before)
 	fmt.Fprint(os.Stderr, summary, left)
 	if err := os.WriteFile(filepath.Join(p.results, "summary.txt"), []byte(summary+left), 0o644); err != nil {
@@ -55,12 +70,12 @@ func (p place) runSuite(ctx context.Context, o options, previous baseline) error
 
 // runSpecs runs those that may run beside others, then those that may not. It returns how all that o chooses have
 // ended: now, or earlier if they have passed then.
-func (p place) runSpecs(ctx context.Context, o options, nodes int) (outcomes, error) {
-	config := filepath.Join(p.dir, "kubeconfig")
-	chosen, err := readOutcomes(p.results)
-	if err := errors.Join(err, p.writeKubeconfig(ctx, config)); err != nil {
+func (p place) runSpecs(ctx context.Context, o options, nodes int, earlier outcomes) (outcomes, error) {
+	config := p.kubeconfig()
+	if err := p.writeKubeconfig(ctx, config); err != nil {
 		return nil, err
 	}
+	chosen := maps.Clone(earlier)
 	maps.DeleteFunc(chosen, func(name string, how state) bool { return how != passed || !o.chooses(name) })
 	args := []string{"run", "--no-color", "-v", "--timeout=" + o.limit(), "--seed=" + seed, "--focus=" + o.focus}
 	if o.skip != "" {
@@ -81,7 +96,7 @@ func (p place) runSpecs(ctx context.Context, o options, nodes int) (outcomes, er
 		file, labels string
 		procs        int
 	}{{"--skip-file=", "!Serial", o.procs}, {"--skip-file=", "Serial", 1}, {"--focus-file=", "", 1}} {
-		report := fmt.Sprintf("%s-%d", start.UTC().Format("20060102T150405"), part+1)
+		report := fmt.Sprintf("%s-%d", start.UTC().Format(stamp), part+1)
 		these := []string{side.file + floods, "--label-filter=" + side.labels, "--procs=" + strconv.Itoa(side.procs), "--output-dir=" + p.results, "--junit-report=" + report + ".xml"}
 		ended, err := p.watch(ctx, filepath.Join(p.results, report+".log"), filepath.Join(p.bin, "ginkgo"), slices.Concat(args, these, suite)...)
 		if err != nil {
@@ -167,6 +182,9 @@ func processorTime() time.Duration {
 	_, _ = fmt.Sscanf(string(text), "cpu %d %d %d %d %d %d %d", &user, &nice, &system, &idle, &wait, &irq, &soft)
 	return time.Duration(user+nice+system+irq+soft) * tick
 }
+
+// kubeconfig is the file by which the API is reached from inside the lab's network.
+func (p place) kubeconfig() string { return filepath.Join(p.dir, "kubeconfig") }
 
 // writeKubeconfig is the lab's, but for the address: where clients of a cluster find it, not where
 // this host does.

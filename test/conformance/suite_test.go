@@ -167,6 +167,34 @@ func TestUpdateReplacesItsPackage(t *testing.T) {
 	}
 }
 
+// TestEvidenceOfEachFailure stays, with the results of its run: also where the next call fails too.
+func TestEvidenceOfEachFailure(t *testing.T) {
+	kept := func(s stage, run, want int) {
+		t.Helper()
+		for _, name := range []string{"cp1.tar.gz", "events.yaml"} {
+			if found, _ := filepath.Glob(filepath.Join(s.ofRun(run).results, "*", name)); len(found) != want {
+				t.Errorf("run %d has %q, want %d of %s", run, found, want, name)
+			}
+		}
+	}
+	onStage(t, func(s stage) {
+		s.expect(options{times: 2}, "if mkdir tried; then ends a; else ends a FAILED; fi", "1 specs failed")
+		s.expect(options{times: 2, resume: true}, "ends a FAILED", "1 specs failed")
+		kept(s, 1, 0)
+		kept(s, 2, 2)
+	})
+}
+
+func TestResumeSaysWhatWasNotRun(t *testing.T) {
+	onStage(t, func(s stage) {
+		s.expect(options{}, "ends a; ends b FAILED", "1 specs failed")
+		s.expect(options{resume: true}, "ends b", "<nil>")
+		if said, err := os.ReadFile(filepath.Join(s.results, "summary.txt")); err != nil || !strings.Contains(string(said), "1 had passed earlier") {
+			t.Errorf("the summary is %q, %v", said, err)
+		}
+	})
+}
+
 func TestMemoryIsJudgedOfASecondTry(t *testing.T) {
 	const tries = "if mkdir tried; then ends a FAILED; else ends a; echo 16 38 92 150 >has; fi"
 	onStage(t, func(s stage) { s.expect(options{smoke: true}, tries, "more than before") })
