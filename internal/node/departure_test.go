@@ -11,6 +11,7 @@ import (
 	"kuorum/internal/cluster"
 	"kuorum/internal/component"
 	"kuorum/internal/membership"
+	"kuorum/internal/pki"
 	"kuorum/internal/supervise"
 )
 
@@ -87,34 +88,42 @@ func TestLastServerStays(t *testing.T) {
 	}
 }
 
+// succession is the certificate of the worker w2, cluster.yaml without it, and with a server of its name.
+func (r *routes) succession(t *testing.T) (former pki.Pair, without, with *cluster.Spec) {
+	t.Helper()
+	w2, _ := r.spec.Node("w2")
+	without, err := r.spec.Without("w2")
+	if err == nil {
+		with, err = without.With(cluster.Node{Name: "w2", Role: cluster.RoleServer})
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	return r.pair(t, w2), without, with
+}
+
+// register writes cluster.yaml to etcd. Any goroutine may call it.
+func (r *routes) register(t *testing.T, spec *cluster.Spec) {
+	t.Helper()
+	if err := r.agent.server.members.Register.Change(t.Context(), "test", func(*cluster.Spec) (*cluster.Spec, error) { return spec, nil }); err != nil {
+		t.Error(err)
+	}
+}
+
 // TestFormerWorkerMeetsItsSuccessor asks for its own removal again and again, while a server takes its name.
 func TestFormerWorkerMeetsItsSuccessor(t *testing.T) {
 	t.Parallel()
 	r := newRoutes(t)
-	w2, _ := r.spec.Node("w2")
-	former := r.pair(t, w2)
-	without, err := r.spec.Without("w2")
-	if err != nil {
-		t.Fatal(err)
-	}
-	with, err := without.With(cluster.Node{Name: "w2", Role: cluster.RoleServer})
-	if err != nil {
-		t.Fatal(err)
-	}
-	change := func(to *cluster.Spec) {
-		if err := r.agent.server.members.Register.Change(t.Context(), "test", func(*cluster.Spec) (*cluster.Spec, error) { return to, nil }); err != nil {
-			t.Error(err)
-		}
-	}
-	change(without)
+	former, without, with := r.succession(t)
+	r.register(t, without)
 	asking, enough := context.WithCancel(t.Context())
 	var changes sync.WaitGroup
 	defer changes.Wait()
 	defer enough()
 	changes.Go(func() {
 		for asking.Err() == nil {
-			change(with)
-			change(without)
+			r.register(t, with)
+			r.register(t, without)
 		}
 	})
 	for range 100 {

@@ -291,18 +291,8 @@ func TestWhoMayCallWhat(t *testing.T) {
 func TestFormerWorkerIsNotItsSuccessor(t *testing.T) {
 	t.Parallel()
 	r := newRoutes(t)
-	w2, _ := r.spec.Node("w2")
-	former := r.pair(t, w2)
-	without, err := r.spec.Without("w2")
-	if err != nil {
-		t.Fatal(err)
-	}
-	err = r.agent.server.members.Register.Change(t.Context(), "test", func(*cluster.Spec) (*cluster.Spec, error) {
-		return without.With(cluster.Node{Name: "w2", Role: cluster.RoleServer})
-	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	former, without, with := r.succession(t)
+	r.register(t, with)
 	for heard, spec := range map[string]*cluster.Spec{"nothing": r.spec, "of the removal": without} {
 		r.agent.spec.Store(spec)
 		for path, in := range map[string]any{
