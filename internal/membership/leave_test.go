@@ -156,3 +156,33 @@ func TestMarks(t *testing.T) {
 		t.Errorf("(-want +got):\n%s", diff)
 	}
 }
+
+// TestSlowRemovalSparesWhoCameSince: while its node withdraws another order removes that, and a machine joins.
+func TestSlowRemovalSparesWhoCameSince(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct {
+		name, refusal string
+		comer         cluster.Node
+	}{
+		{"by its name", "another machine", cluster.Node{Name: "cp2", Role: cluster.RoleServer, Address: "198.18.0.13"}},
+		{"at its address", "", cluster.Node{Name: "cp3", Role: cluster.RoleServer, Address: "198.18.0.12"}},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			t.Parallel()
+			w, l := struck(t)
+			must(t, w.service.finishLeave(within(t), l))
+			_, err := w.service.Join(within(t), request(w.token(t, c.comer.Role), c.comer.Name, c.comer.Role, c.comer.Address))
+			must(t, err)
+			err = w.service.takeOut(within(t), w.spec, l.Node, Removal{Name: l.Node.Name})
+			if c.refusal == "" {
+				must(t, err)
+			} else {
+				wants(t, err, cluster.ExitRefused, c.refusal)
+			}
+			_, listed := w.now(t).Node(c.comer.Name)
+			if _, urls := w.left(t); !listed || !slices.Contains(urls, peerURL(c.comer)) {
+				t.Errorf("it is in cluster.yaml: %v; the members are at %q", listed, urls)
+			}
+		})
+	}
+}

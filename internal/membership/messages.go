@@ -1,9 +1,11 @@
 package membership
 
 import (
+	"fmt"
 	"net/netip"
 	"net/url"
 	"strconv"
+	"strings"
 	"time"
 
 	"kuorum/internal/cluster"
@@ -129,6 +131,33 @@ type Removed struct {
 	Behind string            `json:"behind,omitempty"`
 	Before cluster.QuorumSum `json:"before"`
 	After  cluster.QuorumSum `json:"after"`
+}
+
+func unknownNode(spec *cluster.Spec, name string) error {
+	var names []string
+	for _, n := range spec.Spec.Nodes {
+		names = append(names, n.Name)
+	}
+	return &cluster.Problem{
+		What: fmt.Sprintf("cluster %s has no node %q", spec.Metadata.Name, name),
+		Why:  "its nodes are " + strings.Join(names, ", "), Exit: cluster.ExitUsage,
+	}
+}
+
+func notYet(node cluster.Node, behind string) error {
+	return &cluster.Problem{
+		What: node.Name + " cannot be removed yet",
+		Why:  fmt.Sprintf("the API server of %s does not know the other etcd nodes: it starts again in its turn", behind),
+		Do:   "kuorum status, then try again", Exit: cluster.ExitRefused,
+	}
+}
+
+func notTheSame(node cluster.Node) error {
+	return &cluster.Problem{
+		What: node.Name + " was not removed",
+		Why:  "since the order another machine has got its name, or it has got another address",
+		Do:   "kuorum status, then try again if that one is to go", Exit: cluster.ExitRefused,
+	}
 }
 
 // TokenOrder asks for a token.

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"kuorum/internal/advise"
@@ -68,7 +67,7 @@ func (s *Service) takeOut(ctx context.Context, spec *cluster.Spec, node cluster.
 		}
 	}
 	l, err := s.strike(ctx, node)
-	if err != nil {
+	if err != nil || l.Node.Name == "" {
 		return err
 	}
 	if node.Role == cluster.RoleBalancer {
@@ -103,14 +102,6 @@ func (s *Service) behind(ctx context.Context, spec *cluster.Spec, node cluster.N
 	return behindOf(spec, s.Agents.Reports(ctx, spec.Servers()))
 }
 
-func notYet(node cluster.Node, behind string) error {
-	return &cluster.Problem{
-		What: node.Name + " cannot be removed yet",
-		Why:  fmt.Sprintf("the API server of %s does not know the other etcd nodes: it starts again in its turn", behind),
-		Do:   "kuorum status, then try again", Exit: cluster.ExitRefused,
-	}
-}
-
 // behindOf names a node that answers, and does not run as spec has it.
 func behindOf(spec *cluster.Spec, reports []cluster.NodeReport) string {
 	for _, r := range reports {
@@ -130,7 +121,8 @@ type leave struct {
 }
 
 // strike takes a node off the list in cluster.yaml, and notes that its member is
-// still to go. If it still joins, its token does not let it in again.
+// still to go. If it still joins, its token does not let it in again. node may be minutes old, and its name and
+// address another's by now: where another order came first the result is that one's note, without a node once that removal is over.
 func (s *Service) strike(ctx context.Context, node cluster.Node) (leave, error) {
 	members, err := s.membersOf(ctx, node)
 	if err != nil {
@@ -144,7 +136,11 @@ func (s *Service) strike(ctx context.Context, node cluster.Node) (leave, error) 
 	_, err = s.Register.edit(ctx, "remove "+node.Name+" from cluster.yaml", func(spec *cluster.Spec) (*cluster.Spec, []etcd.Change, error) {
 		now, listed := spec.Node(node.Name)
 		if !listed {
-			return spec, nil, nil // another order came first, and has noted which node it was
+			l, err = s.leave(ctx, node.Name)
+			return spec, nil, err
+		}
+		if now.Moved.Times != node.Moved.Times {
+			return nil, nil, notTheSame(node)
 		}
 		joins, _, err := s.Register.joins(ctx)
 		if err != nil {
@@ -286,17 +282,6 @@ func (s *Service) sweepLeaves(ctx context.Context, now time.Time) error {
 		}
 	}
 	return err
-}
-
-func unknownNode(spec *cluster.Spec, name string) error {
-	var names []string
-	for _, n := range spec.Spec.Nodes {
-		names = append(names, n.Name)
-	}
-	return &cluster.Problem{
-		What: fmt.Sprintf("cluster %s has no node %q", spec.Metadata.Name, name),
-		Why:  "its nodes are " + strings.Join(names, ", "), Exit: cluster.ExitUsage,
-	}
 }
 
 // guard is the quorum before and after the removal, and an error when that
