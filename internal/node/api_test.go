@@ -146,6 +146,24 @@ func TestWhatKeepsAnAgentFromItsTurn(t *testing.T) {
 	}
 }
 
+// TestWhoHasFewConnections: workers and balancers, whose machines are the first to be broken into.
+func TestWhoHasFewConnections(t *testing.T) {
+	t.Parallel()
+	api := newAPI(t.TempDir(), nil)
+	for groups, want := range map[string]bool{
+		pki.GroupAdmins:                            false,
+		pki.GroupAgents + " " + pki.GroupServers:   false,
+		pki.GroupAgents + " " + pki.GroupEtcd:      false,
+		pki.GroupAgents + " " + pki.GroupBalancers: true,
+		pki.GroupAgents:                            true,
+	} {
+		caller := &tls.ConnectionState{VerifiedChains: [][]*x509.Certificate{{{Subject: pkix.Name{Organization: strings.Fields(groups)}}}}}
+		if got := api.Suspects != nil && api.Suspects(caller); got != want {
+			t.Errorf("%s has few: %v", groups, got)
+		}
+	}
+}
+
 // TestTurnWaitsForAChange: one that has begun since the turn was taken is not cut off, unless it has no end.
 func TestTurnWaitsForAChange(t *testing.T) {
 	for takes, want := range map[time.Duration]time.Duration{10 * time.Second: 10 * time.Second, time.Hour: changePatience} {
