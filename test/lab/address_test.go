@@ -17,7 +17,7 @@ import (
 // and the others serve, then all while the whole cluster is off. One command
 // brings each back, with its members and its data.
 func TestServersMove(t *testing.T) {
-	afterShared(t)
+	besideShared(t)
 	l := ownLab(t, "moves", "--servers", "3", "--no-switch")
 	l.awaitReady(t)
 	t.Run("one", l.oneServerMoves)

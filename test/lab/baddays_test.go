@@ -22,7 +22,7 @@ import (
 // TestTwoOfThreeServersOff: without a quorum writes are refused soon and in
 // words, reads that need none are served, and everything comes back by itself.
 func TestTwoOfThreeServersOff(t *testing.T) {
-	l := threeServers(t)
+	l := threeServersBeside(t)
 	l.kubectl(t, "create", "configmap", "before", "--from-literal=a=b")
 	t.Cleanup(func() { l.kubectl(t, "delete", "configmap", "before") })
 	on := func(args ...string) []string { return append([]string{"-c", l.name, "kubectl"}, args...) }
@@ -117,7 +117,7 @@ func (l *lab) outage(t *testing.T, server string) (over func(mend func())) {
 // TestComponentThatDiesEverySecond: it is started again with pauses, the status
 // says so, and no other component notices.
 func TestComponentThatDiesEverySecond(t *testing.T) {
-	l := threeServers(t)
+	l := threeServersBeside(t)
 	const victim = "kube-scheduler"
 	before := l.pids(t, "cp2")
 	killed := 0
@@ -151,7 +151,7 @@ func TestComponentThatDiesEverySecond(t *testing.T) {
 // TestFlippedByte: a member whose database or log was damaged on its disk takes
 // no part, the others go on, and one command gives it a new copy of the data.
 func TestFlippedByte(t *testing.T) {
-	l := threeServers(t)
+	l := threeServersBeside(t)
 	t.Run("database", func(t *testing.T) { l.flippedByte(t, "flip-this-byte-", "snap/db") })
 	t.Run("log", func(t *testing.T) { l.flippedByte(t, "turn-this-byte-", "wal/*.wal") })
 	t.Run("database of the first after a power cut", func(t *testing.T) { l.flippedByte(t, "tilt-this-byte-", "snap/db", "cp1", "cp2") })
@@ -286,7 +286,7 @@ func flip(t *testing.T, pattern, marker string) (found bool) {
 // go on, nothing acknowledged is lost, the status names the disk, and when there
 // is room again the member comes back by itself. That of the third server is filled by pods.
 func TestFullDisk(t *testing.T) {
-	afterShared(t)
+	besideShared(t)
 	l := ownLab(t, "disk", "--servers", "3")
 	l.awaitReady(t)
 	leader := l.awaitEtcd(t, "healthy").Leader
@@ -358,7 +358,7 @@ func (l *lab) ownDisk(t *testing.T, machine string) {
 // all of its disk, does not start etcd, whatever it was that put it there. The status
 // says why, the others go on, and one command gives it a new member.
 func TestOldCopyIsRefused(t *testing.T) {
-	l := threeServers(t)
+	l := threeServersBeside(t)
 	data, kept, mark := l.disk("cp3", "var/lib/kuorum/etcd"), l.disk("cp3", "old-etcd"), l.disk("cp3", "var/lib/kuorum/etcd-mark.json")
 	t.Cleanup(func() { _ = os.RemoveAll(kept) })
 	l.run(t, "lab", "stop", "cp3")

@@ -21,7 +21,7 @@ import (
 // TestServerComesBackWithDeadCertificates: a server that was off until all of
 // its certificates had ended renews them before its components start.
 func TestServerComesBackWithDeadCertificates(t *testing.T) {
-	l := threeServers(t)
+	l := threeServersBeside(t)
 	l.run(t, "lab", "stop", "cp3")
 	defer l.awaitReady(t)
 	defer l.run(t, "lab", "start", "cp3")
@@ -101,7 +101,7 @@ func (l *lab) certificate(t *testing.T, machine, path string) *x509.Certificate 
 // TestCertificatesFollowTheNodes: each API server can be reached by the name of
 // a node that has just joined, and nothing was restarted for that.
 func TestCertificatesFollowTheNodes(t *testing.T) {
-	l := threeServers(t)
+	l := threeServersBeside(t)
 	before := l.pids(t, "cp1")
 	l.run(t, "lab", "add", "--role", "worker", "w7")
 	defer l.run(t, "lab", "remove", "w7")

@@ -102,6 +102,8 @@ func (l *lab) spreadHello(t *testing.T) error {
 func helloArchive(t *testing.T, image string) string {
 	t.Helper()
 	archive := filepath.Join(tests.dir, strings.ReplaceAll(image, ":", "-")+".tar")
+	tests.building.Lock()
+	defer tests.building.Unlock()
 	if _, err := os.Stat(archive); err == nil {
 		return archive
 	}

@@ -25,7 +25,7 @@ spec:
 // TestDualStack: pods and Services of a cluster with ranges of IPv6 have both families, on all nodes, as do
 // NetworkPolicies, and what somebody removes of that comes back.
 func TestDualStack(t *testing.T) {
-	afterShared(t)
+	besideShared(t)
 	file := fileOf(t, twoFamilies)
 	l := ownLab(t, "dual", "-f", file)
 	l.awaitReady(t)

@@ -204,7 +204,7 @@ func TestFullDatabase(t *testing.T) {
 // TestEtcdTimers: timers are set under writes, every member runs with them, and
 // nothing but etcd and the API server on it starts again.
 func TestEtcdTimers(t *testing.T) {
-	afterShared(t)
+	besideShared(t)
 	l := ownLab(t, "timers")
 	l.awaitReady(t)
 	if out := l.run(t, "etcd", "timers"); !strings.Contains(out, "possible: heartbeat ") || strings.Count(out, "100ms ") != 3 {

@@ -137,7 +137,7 @@ func (l *lab) asTheyRunIt(t *testing.T) []string {
 // does, tells the truth of it, survives what that survives, grows and shrinks,
 // and changes nothing there but its own keys.
 func TestExternalEtcd(t *testing.T) {
-	afterShared(t)
+	besideShared(t)
 	e, file := newTheirs(t, "external")
 	l := &lab{name: "external"}
 	t.Cleanup(func() { kuorum(t, "down", l.name) })

@@ -136,7 +136,7 @@ func TestSecondAgentTouchesNothing(t *testing.T) {
 // writes: they go on at the same address, and none that was acknowledged is
 // lost. The limit is what etcd's default timers and a busy machine allow.
 func TestAnyServerMayLosePower(t *testing.T) {
-	l := threeServers(t)
+	l := threeServersBeside(t)
 	for _, name := range []string{"cp1", "cp2", "cp3"} {
 		t.Run(name, func(t *testing.T) {
 			l.awaitReady(t)
@@ -259,7 +259,7 @@ func TestQuorumGuard(t *testing.T) {
 
 // TestStopWithoutAnAgent takes a server away cleanly whose agent has died just then, and brings it back.
 func TestStopWithoutAnAgent(t *testing.T) {
-	l := threeServers(t)
+	l := threeServersBeside(t)
 	// Its init waits for 4 s or more before the agent after the seventh.
 	l.on(t, "cp2", "timeout", "100", "sh", "-c", `for agent in 1 2 3 4 5 6 7; do
 		until pid=$(pgrep -P 1 -f "kuorum [a]gent"); do sleep 0.05; done; kill -KILL $pid
@@ -281,7 +281,7 @@ func TestStopWithoutAnAgent(t *testing.T) {
 // TestStoppedLabComesBack stops a lab whole, with a machine that is frozen, and starts it again with its data,
 // when the certificates of its worker have ended.
 func TestStoppedLabComesBack(t *testing.T) {
-	afterShared(t)
+	besideShared(t)
 	l := ownLab(t, "rest", "--servers", "1", "--workers", "1")
 	l.kubectl(t, "apply", "-f", fileOf(t, endlessJob("w1", 6))) // longer than the server takes to stop
 	l.kubectl(t, "wait", "--for=jsonpath={.status.ready}=1", "job/endless", "--timeout=60s")

@@ -14,7 +14,7 @@ import (
 // TestWhatHangsComesBack: nobody thaws the components of the server that has the virtual IP. On another
 // an agent begins beside one that hangs already, and on the third a firewall keeps a probe from one that is well.
 func TestWhatHangsComesBack(t *testing.T) {
-	l := threeServers(t)
+	l := threeServersBeside(t)
 	defer l.sparesContainers(t)()
 	holder := l.holder(t, others("")...)
 	adopter, walled := others(holder)[0], others(holder)[1]

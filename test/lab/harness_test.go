@@ -37,8 +37,10 @@ type suite struct {
 
 	once   sync.Once
 	shared *lab
-	over   sync.Once // ends shared
 	err    error
+
+	onShared, beside, alone lane
+	building                sync.Mutex // an archive in dir
 }
 
 var tests suite
@@ -56,7 +58,7 @@ func TestMain(m *testing.M) {
 
 func run(m *testing.M) int {
 	flag.Parse()
-	if err := flag.Set("test.parallel", "1"); err != nil {
+	if err := flag.Set("test.parallel", "1000"); err != nil { // lanes limit them, and one that waits there counts too
 		fmt.Fprintln(os.Stderr, err)
 		return 1
 	}
@@ -144,19 +146,6 @@ func threeServers(t *testing.T) *lab {
 	t.Cleanup(func() { tests.shared.keepLogs(t) })
 	tests.shared.awaitReady(t)
 	return tests.shared
-}
-
-// afterShared has a test with a lab of its own wait for those that use the shared one, which
-// ends then: one host is not enough for both, and starting it anew for each would take minutes.
-func afterShared(t *testing.T) {
-	t.Helper()
-	t.Parallel() // with the others that wait, and yet one by one: see run
-	tests.over.Do(func() {
-		if tests.shared != nil {
-			kuorum(t, "down", tests.shared.name)
-		}
-		tests.err = errors.New("the shared lab is over: call threeServers before afterShared")
-	})
 }
 
 // ownLab brings a lab of its own up for one test.

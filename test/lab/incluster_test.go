@@ -89,7 +89,7 @@ func TestPoliciesNameTheAPIServers(t *testing.T) {
 
 // TestPodsOfANodeWithAnotherAddress, as DHCP may give it, keep the API though its balancer listens at the old one.
 func TestPodsOfANodeWithAnotherAddress(t *testing.T) {
-	afterShared(t)
+	besideShared(t)
 	l := ownLab(t, "astray", "--servers", "1", "--workers", "1")
 	l.awaitReady(t)
 	l.on(t, "w1", "sh", "-ec", `route=$(ip route show default); ip -4 address flush dev eth0; ip address add 198.18.0.77/24 dev eth0; ip route add $route`)

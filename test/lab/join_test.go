@@ -22,7 +22,7 @@ const taken = time.Minute
 // TestTokensAreChecked: whatever is wrong with a token is said, and changes
 // nothing.
 func TestTokensAreChecked(t *testing.T) {
-	l := threeServers(t)
+	l := threeServersBeside(t)
 	l.spare(t, "x1")
 	expired := l.token(t, "server", "--ttl", "1s")
 	revoked := l.token(t, "server")
@@ -136,7 +136,7 @@ func (l *lab) holdsNoAuthority(t *testing.T, machine string) {
 // TestJoinThatNeverArrives: a machine that was let in and is never heard of
 // again leaves no trace.
 func TestJoinThatNeverArrives(t *testing.T) {
-	l := threeServers(t)
+	l := threeServersBeside(t)
 	l.spare(t, "x1")
 	before := l.shape(t)
 	w, end := l.underWrites(t, "never")
@@ -184,7 +184,7 @@ func (l *lab) address(t *testing.T, machine string) string {
 // TestJoinKilledAtEveryMoment cuts the power of a machine that joins: it has
 // joined, or nothing is left of it.
 func TestJoinKilledAtEveryMoment(t *testing.T) {
-	l := threeServers(t)
+	l := threeServersBeside(t)
 	before := l.shape(t)
 	w, end := l.underWrites(t, "killed")
 	defer end()

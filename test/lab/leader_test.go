@@ -272,7 +272,7 @@ func TestFormerLeaderIsKilled(t *testing.T) {
 // when its machine is back it leads no more.
 func TestLeasesOfALostServerRunOut(t *testing.T) {
 	const runsOut = 35 * time.Second // upstream's 23 at most, an election of etcd, and a request that was lost in it
-	l := threeServers(t)
+	l := threeServersBeside(t)
 	t.Cleanup(func() { l.run(t, "fault", "heal", "--all") })
 	for _, kind := range []string{"cut", "pause"} {
 		t.Run(kind, func(t *testing.T) {

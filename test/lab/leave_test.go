@@ -41,7 +41,7 @@ func (l *lab) guest(t *testing.T, node, pod string) (notReady func()) {
 // its old member, joins again, is removed dead, and puts itself away when it
 // comes back.
 func TestNodeRemoveAndLeave(t *testing.T) {
-	l := threeServers(t)
+	l := threeServersBeside(t)
 	three := []string{"cp1", "cp2", "cp3"}
 	before := l.shape(t)
 	_, end := l.underWrites(t, "leave")
@@ -103,7 +103,7 @@ func TestNodeRemoveAndLeave(t *testing.T) {
 // and none may go, a worker may; then the one that is off comes back with an
 // empty disk, under its old name.
 func TestJoinWhileAMemberIsDown(t *testing.T) {
-	l := threeServers(t)
+	l := threeServersBeside(t)
 	three := []string{"cp1", "cp2", "cp3"}
 	w, end := l.underWrites(t, "down")
 	w.patience = 15 * time.Second // cp3 may have led etcd

@@ -199,7 +199,7 @@ spec:
 
 // TestUpFromFile brings up what a file says, down to the last field.
 func TestUpFromFile(t *testing.T) {
-	afterShared(t)
+	besideShared(t)
 	file := fileOf(t, customCluster)
 	l := ownLab(t, "custom", "-f", file)
 	got := l.kubectl(t, "get", "nodes", "-o", `jsonpath={range .items[*]}{.metadata.name} {.metadata.labels.disktype} {.spec.podCIDR} {.status.capacity.pods} {.status.addresses[0].address}{"\n"}{end}`)
@@ -317,7 +317,7 @@ func TestInotifyLimitIsRaised(t *testing.T) {
 // TestPodNetworkOfSomebodyElse: with the backend none a node waits for the CNI plugin of its owner,
 // and pods run with it.
 func TestPodNetworkOfSomebodyElse(t *testing.T) {
-	afterShared(t)
+	besideShared(t)
 	const bare = "apiVersion: kuorum.dev/v1alpha1\nkind: Cluster\nspec: {servers: 1, network: {backend: none}}\nmetadata: {name: bare}\n"
 	file := fileOf(t, bare)
 	l := ownLab(t, "bare", "-f", file)

@@ -15,7 +15,7 @@ import (
 
 // TestOddOrders does ordinary things in an order that nobody plans.
 func TestOddOrders(t *testing.T) {
-	afterShared(t)
+	besideShared(t)
 	l := &lab{name: "odd"}
 	t.Cleanup(func() { try(t, "down", "odd") }) // it is gone already if all is well
 	kuorum(t, "up", "odd", "--servers", "1")

@@ -222,7 +222,7 @@ func TestShutdownCostsServicesNothing(t *testing.T) {
 // TestPodNetworkHeals: whatever somebody removes of a node's network for pods is back within seconds,
 // and a connection between pods of the other nodes goes on.
 func TestPodNetworkHeals(t *testing.T) {
-	l := threeServers(t)
+	l := threeServersBeside(t)
 	deployHello(t, l)
 	on := func(node string) (name, address string) {
 		pod := strings.Fields(l.kubectl(t, "get", "pods", "-l", "app=hello", "--field-selector=spec.nodeName="+node, "-o", "jsonpath={.items[0].metadata.name} {.items[0].status.podIP}"))

@@ -155,7 +155,7 @@ spec:
 
 // TestPodsOfRemovedWorkers reach the API as they end, and those of a Deployment are replaced before Kubernetes would collect them, 40 s later.
 func TestPodsOfRemovedWorkers(t *testing.T) {
-	afterShared(t)
+	besideShared(t)
 	l := ownLab(t, "fewer", "--servers", "1", "--workers", "2")
 	l.awaitReady(t)
 	deployHello(t, l)

@@ -145,7 +145,7 @@ func (l *lab) besideKeepalived(t *testing.T) {
 
 // TestVirtualIPv6OfBalancers: keepalived has both addresses, by multicast, and HAProxy answers at both.
 func TestVirtualIPv6OfBalancers(t *testing.T) {
-	afterShared(t)
+	besideShared(t)
 	l := ownLab(t, "lb6", "-f", fileOf(t, fmt.Sprintf(twoAddresses, "lb6", 1, "haproxy")))
 	l.awaitReady(t)
 	first := l.answersAtBoth(t, "cp1", balancers()...)

@@ -44,7 +44,7 @@ metadata:
 // TestWireGuard: what pods of different machines send each other is encrypted, and goes on when the
 // link is removed, or its process dies. A Node with a false lease does not disturb it.
 func TestWireGuard(t *testing.T) {
-	afterShared(t)
+	besideShared(t)
 	file := fileOf(t, encrypted)
 	l := ownLab(t, "secret", "-f", file)
 	l.awaitReady(t)
