@@ -245,3 +245,26 @@ func TestGuaranteesNameTests(t *testing.T) {
 		t.Errorf("docs/guarantees.md names %d tests only: is it read right?", len(named))
 	}
 }
+
+// TestUpstreamIsCompiledOnce: Go's cache knows a package by its flags too, and Kubernetes takes minutes for each set of them.
+func TestUpstreamIsCompiledOnce(t *testing.T) {
+	flags := regexp.MustCompile(`-trimpath\b[", ]*([^", ]*)`)
+	const want = "-gcflags=all=-dwarf=false"
+	for _, file := range []string{
+		"cmd/mkbundle/gobuild.go", "Makefile", "examples/hello/build.sh", "internal/export/real_test.go", "test/conformance/build.go",
+	} {
+		source, err := os.ReadFile(file)
+		if err != nil {
+			t.Fatal(err)
+		}
+		builds := flags.FindAllStringSubmatch(string(source), -1)
+		if len(builds) == 0 {
+			t.Errorf("%s builds nothing with -trimpath, as the bundle is built", file)
+		}
+		for _, m := range builds {
+			if m[1] != want {
+				t.Errorf("in %s -trimpath is followed by %s: without %s it shares no package with the bundle", file, m[1], want)
+			}
+		}
+	}
+}

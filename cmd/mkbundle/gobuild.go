@@ -57,7 +57,10 @@ func (r recipe) args(m module) []string {
 	for _, stamp := range r.stamps {
 		flags = append(flags, "-X", fill.Replace(stamp))
 	}
-	return []string{"-trimpath", "-buildvcs=false", "-tags=" + strings.Join(r.tags, ","), "-ldflags=" + strings.Join(flags, " "), r.pkg}
+	return []string{
+		"-trimpath", "-gcflags=all=-dwarf=false", // what -w drops need not be made
+		"-buildvcs=false", "-tags=" + strings.Join(r.tags, ","), "-ldflags=" + strings.Join(flags, " "), r.pkg,
+	}
 }
 
 // env is the environment of the build beside what make was started with.

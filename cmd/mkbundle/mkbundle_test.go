@@ -25,7 +25,7 @@ func TestRecipeStamps(t *testing.T) {
 	r := recipe{pkg: "example.org/x", tags: []string{"a", "b"}, ldflags: []string{"-extldflags", "-static"}, stamps: each([]string{"p.", "q."}, "v={version}", "n={major}.{minor}", "t={time}")}
 	got := r.args(module{Version: "v1.36.3", Time: "2026-01-02T03:04:05Z"})
 	want := []string{
-		"-trimpath", "-buildvcs=false", "-tags=a,b",
+		"-trimpath", "-gcflags=all=-dwarf=false", "-buildvcs=false", "-tags=a,b",
 		"-ldflags=-s -w -extldflags -static -X p.v=v1.36.3 -X p.n=1.36 -X p.t=2026-01-02T03:04:05Z -X q.v=v1.36.3 -X q.n=1.36 -X q.t=2026-01-02T03:04:05Z",
 		"example.org/x",
 	}

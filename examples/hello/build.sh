@@ -10,7 +10,7 @@ work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 
 mkdir "$work/layer"
-(cd "$here" && CGO_ENABLED=0 go build -trimpath -ldflags '-s -w' -o "$work/layer/hello" .)
+(cd "$here" && CGO_ENABLED=0 go build -trimpath -gcflags=all=-dwarf=false -ldflags '-s -w' -o "$work/layer/hello" .)
 tar -C "$work/layer" --owner=0 --group=0 --mtime=@0 -cf "$work/layer.tar" hello
 digest=$(sha256sum "$work/layer.tar" | cut -d' ' -f1)
 arch=$(go env GOARCH)

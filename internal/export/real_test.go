@@ -323,7 +323,8 @@ func buildKubeadm(t *testing.T) string {
 		write(t, filepath.Join(dir, name), File{Data: data, Mode: 0o644})
 	}
 	program := filepath.Join(dir, "kubeadm")
-	cmd := exec.CommandContext(t.Context(), "go", "build", "-trimpath", "-mod=mod", "-modfile="+filepath.Join(dir, "go.mod"), "-o", program, "k8s.io/kubernetes/cmd/kubeadm")
+	cmd := exec.CommandContext(t.Context(), "go", "build", "-trimpath", "-gcflags=all=-dwarf=false", "-ldflags=-s -w",
+		"-mod=mod", "-modfile="+filepath.Join(dir, "go.mod"), "-o", program, "k8s.io/kubernetes/cmd/kubeadm")
 	cmd.Dir = pins
 	if out, err := cmd.CombinedOutput(); err != nil {
 		t.Fatalf("cannot build kubeadm: %v\n%s", err, out)

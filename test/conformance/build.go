@@ -32,10 +32,10 @@ func (p place) build(ctx context.Context) error {
 	stamp := "-ldflags=-s -w -X k8s.io/component-base/version.gitVersion=" + version
 	for _, args := range [][]string{
 		{
-			"build", "-trimpath", stamp, "-o", p.bin + "/", "github.com/onsi/ginkgo/v2/ginkgo", "k8s.io/sample-apiserver",
+			"build", "-trimpath", "-gcflags=all=-dwarf=false", stamp, "-o", p.bin + "/", "github.com/onsi/ginkgo/v2/ginkgo", "k8s.io/sample-apiserver",
 			"k8s.io/kubernetes/test/images/nonewprivs", "k8s.io/kubernetes/test/images/regression-issue-74839", "k8s.io/kubernetes/test/images/agnhost",
 		},
-		{"test", "-c", "-trimpath", stamp, "-o", p.suite(), "k8s.io/kubernetes/test/e2e"},
+		{"test", "-c", "-trimpath", "-gcflags=all=-dwarf=false", stamp, "-o", p.suite(), "k8s.io/kubernetes/test/e2e"},
 	} {
 		if args[0] == "test" && p.upToDate() {
 			continue
