@@ -98,8 +98,8 @@ func apiserverEtcdFiles(spec *cluster.Spec) EtcdFiles {
 
 // InitialCluster is what a member is told when it starts for the first time,
 // by the flags of the same names. Once its data directory holds a member, etcd
-// ignores it; a node keeps it as it was, since a changed flag would restart
-// etcd.
+// ignores it; from then on a node keeps it as it was, since a changed flag would
+// restart etcd.
 type InitialCluster struct {
 	Members string `json:"initialCluster"`      // NAME=PEER-URL,...
 	State   string `json:"initialClusterState"` // InitialNew or InitialExisting

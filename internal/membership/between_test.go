@@ -319,3 +319,20 @@ func TestJoinWithoutItsLearner(t *testing.T) {
 	_, err = w.service.Progress(within(t), Report{Name: "cp2"})
 	wants(t, err, cluster.ExitRefused, "taken back")
 }
+
+// TestLearnerHearsOfChanges: a member moves after the admission, and before the new one has started.
+func TestLearnerHearsOfChanges(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, 1)
+	w.livesAsLeader(t)
+	admission, err := w.service.Join(within(t), request(w.token(t, cluster.RoleServer), "cp2", cluster.RoleServer, "198.18.0.12"))
+	must(t, err)
+	if p, err := w.service.Progress(within(t), Report{Name: "cp2"}); err != nil || p.Initial != admission.Initial {
+		t.Errorf("nothing has changed, and it is told %+v after %+v (%v)", p.Initial, admission.Initial, err)
+	}
+	must(t, w.service.Etcd.UpdatePeer(within(t), w.service.Etcd.Status(within(t)).ID, "https://198.18.0.21:2380"))
+	const want = "cp2=https://198.18.0.12:2380,cp1=https://198.18.0.21:2380"
+	if p, err := w.service.Progress(within(t), Report{Name: "cp2"}); err != nil || p.Initial.Members != want {
+		t.Errorf("it is told %+v (%v)", p.Initial, err)
+	}
+}

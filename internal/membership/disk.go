@@ -63,11 +63,7 @@ func (d Disk) Write(dir string) error {
 			return err
 		}
 	}
-	initial, err := json.MarshalIndent(d.Initial, "", "  ")
-	if err != nil {
-		return fmt.Errorf("cannot write %s: %w", initialFile, err)
-	}
-	if err := host.WriteFile(filepath.Join(dir, initialFile), append(initial, '\n'), 0o644); err != nil {
+	if err := WriteInitial(dir, d.Initial); err != nil {
 		return err
 	}
 	if err := WriteSpec(dir, d.Spec); err != nil {
@@ -79,6 +75,15 @@ func (d Disk) Write(dir string) error {
 		}
 	}
 	return host.WriteFile(filepath.Join(dir, nameFile), []byte(d.Name+"\n"), 0o644)
+}
+
+// WriteInitial replaces what the node's etcd is told when it starts for the first time.
+func WriteInitial(dir string, initial component.InitialCluster) error {
+	text, err := json.MarshalIndent(initial, "", "  ")
+	if err != nil {
+		return fmt.Errorf("cannot write %s: %w", initialFile, err)
+	}
+	return host.WriteFile(filepath.Join(dir, initialFile), append(text, '\n'), 0o644)
 }
 
 // WriteSpec replaces the node's cluster.yaml.

@@ -97,6 +97,9 @@ type Progress struct {
 	Done    bool   `json:"done"`
 	Percent int    `json:"percent"` // of the leader's log that the learner has
 	Waits   string `json:"waits,omitempty"`
+	// Initial is the members as they are now, for a learner that does not answer yet: etcd starts for the first time
+	// with no other list than that, and members may go or move after the admission.
+	Initial component.InitialCluster `json:"initial,omitzero"`
 }
 
 // Removal asks that a node be taken out of the cluster.

@@ -121,24 +121,29 @@ func takenBack(name string) error {
 // memberAt is the member with that peer URL; without an ID there is none.
 func (s *Service) memberAt(ctx context.Context, url string) (cluster.EtcdMember, error) {
 	members, err := s.Etcd.Members(ctx)
+	return withPeerURL(members, url), err
+}
+
+func withPeerURL(members []cluster.EtcdMember, url string) cluster.EtcdMember {
 	at := slices.IndexFunc(members, func(m cluster.EtcdMember) bool { return slices.Contains(m.PeerURLs, url) })
-	if err != nil || at < 0 {
-		return cluster.EtcdMember{}, err
+	if at < 0 {
+		return cluster.EtcdMember{}
 	}
-	return members[at], nil
+	return members[at]
 }
 
 // promote gives the learner of a join its vote when it has caught up. Which
 // member that is, and whether it votes, the member list says and not the machine.
 func (s *Service) promote(ctx context.Context, j join, r Report) (Progress, error) {
-	m, err := s.memberAt(ctx, j.PeerURL)
+	members, err := s.Etcd.Members(ctx)
+	m := withPeerURL(members, j.PeerURL)
 	switch {
 	case err != nil:
 		return Progress{}, err
 	case m.ID == "":
 		return Progress{}, takenBack(j.Name) // somebody took its member off the list
 	case !answers(r):
-		return Progress{Waits: "its etcd does not answer yet"}, nil
+		return Progress{Waits: "its etcd does not answer yet", Initial: initialCluster(members, cluster.Node{Name: j.Name, Role: j.Role, Address: j.Address})}, nil
 	case !m.Learner:
 		return Progress{Done: true}, nil
 	}

@@ -288,6 +288,23 @@ func (a *Agent) newGuard() *datadir.Guard {
 	}
 }
 
+// followInitial has a member that has never run start by the list as it is now. One that has data is left alone: it ignores
+// the list, and may be in the middle of the leader's snapshot.
+func (a *Agent) followInitial(p membership.Progress) {
+	if a.member == nil || p.Initial.Members == "" || p.Initial == a.machine.Initial {
+		return
+	}
+	if _, err := datadir.Last(a.member.data.Dir); !errors.Is(err, datadir.ErrNoData) {
+		return
+	}
+	if err := membership.WriteInitial(a.etc, p.Initial); err != nil {
+		a.options.Log.Warn("etcd cannot start with the members that it was told", "error", err) // tried again with the next answer
+		return
+	}
+	a.options.Log.Info("etcd's members have changed before this one has started", "members", p.Initial.Members)
+	a.readAgain()
+}
+
 // othersMarks asks the other nodes with members at once. Whoever does not answer has
 // no mark: a cluster that starts as a whole must not wait for itself.
 func (a *Agent) othersMarks(ctx context.Context) []datadir.Mark {

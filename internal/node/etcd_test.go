@@ -2,10 +2,12 @@ package node
 
 import (
 	"context"
+	"errors"
 	"log/slog"
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"path/filepath"
 	"strings"
 	"syscall"
 	"testing"
@@ -16,6 +18,8 @@ import (
 	"kuorum/internal/agent"
 	"kuorum/internal/cluster"
 	"kuorum/internal/component"
+	"kuorum/internal/datadir"
+	"kuorum/internal/host"
 	"kuorum/internal/membership"
 	"kuorum/internal/pki"
 )
@@ -179,5 +183,43 @@ func TestServerReadsEtcdItself(t *testing.T) {
 	}
 	if r.agent.etcdFollows(t.Context()) {
 		t.Error("nobody answers, and that is taken for a leader")
+	}
+}
+
+// TestFollowInitial: only a member without data is started anew for another list.
+func TestFollowInitial(t *testing.T) {
+	t.Parallel()
+	list := func(members string) component.InitialCluster {
+		return component.InitialCluster{Members: members, State: component.InitialExisting}
+	}
+	had, other := list("e1=https://198.18.0.31:2380,e2=https://198.18.0.32:2380"), list("e1=https://198.18.0.31:2380,e2=https://198.18.0.42:2380")
+	for name, c := range map[string]struct {
+		told, want component.InitialCluster
+		log        string // a file of its data
+	}{
+		"another list":     {told: other, want: other},
+		"the same":         {told: had, want: had},
+		"an older server":  {want: had},
+		"a start has died": {told: other, want: other, log: "member/wal.tmp/0000000000000000-0000000000000000.wal"},
+		"it has begun":     {told: other, want: had, log: "member/wal/0000000000000000-0000000000000000.wal"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			r := etcdNode(t)
+			a := r.agent
+			a.machine.Initial, a.member.data = had, &datadir.Guard{Dir: t.TempDir()}
+			err := membership.Disk{Spec: r.spec, Name: "e1", Initial: had}.Write(a.etc)
+			if c.log != "" {
+				err = errors.Join(err, host.WriteFile(filepath.Join(a.member.data.Dir, c.log), nil, 0o600))
+			}
+			if err != nil {
+				t.Fatal(err)
+			}
+			a.followInitial(membership.Progress{Initial: c.told})
+			disk, err := membership.Read(a.etc)
+			if anew := len(a.reread) > 0; err != nil || disk.Initial != c.want || anew != (c.want != had) {
+				t.Errorf("it has %+v (%v), and starts anew: %v", disk.Initial, err, anew)
+			}
+		})
 	}
 }

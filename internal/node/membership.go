@@ -301,7 +301,7 @@ func (a *Agent) finishJoin(ctx context.Context) {
 	}
 	status := func(ctx context.Context) (cluster.NodeStatus, error) { return a.Status(ctx), nil }
 	err := membership.Finish{
-		Agents: a.agents, Servers: a.spec.Load().Servers(), Self: a.machine.Node, Status: status, Tell: func(membership.Progress) {},
+		Agents: a.agents, Servers: a.spec.Load().Servers(), Self: a.machine.Node, Status: status, Tell: a.followInitial,
 	}.Run(ctx)
 	if ctx.Err() != nil {
 		return

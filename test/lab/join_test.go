@@ -11,6 +11,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 )
@@ -134,7 +135,7 @@ func (l *lab) holdsNoAuthority(t *testing.T, machine string) {
 }
 
 // TestJoinThatNeverArrives: a machine that was let in and is never heard of
-// again leaves no trace.
+// again leaves no trace. One that arrives late finds the members as they are then.
 func TestJoinThatNeverArrives(t *testing.T) {
 	l := threeServersBeside(t)
 	l.spare(t, "x1")
@@ -161,10 +162,30 @@ func TestJoinThatNeverArrives(t *testing.T) {
 			t.Error(err)
 		}
 	})
-	t.Run("another one", func(t *testing.T) {
-		l.join(t, "x1", token) // the same may try again
+	t.Run("again, and a member goes before its own starts", func(t *testing.T) {
+		l.run(t, "lab", "add", "x2")
+		remove := sync.OnceFunc(func() { l.onceWell(t, "lab", "remove", "x2") })
+		defer remove()
+		l.awaitMembers(t, []string{"cp1", "cp2", "cp3", "x2"})
+		l.joinSlowly(t, "x1", token, remove) // the same may try again
 		l.awaitMembers(t, []string{"cp1", "cp2", "cp3", "x1"})
 	})
+}
+
+// joinSlowly has something happen when a machine was let in, and its agent has not seen that yet.
+func (l *lab) joinSlowly(t *testing.T, machine string, token joinToken, meanwhile func()) {
+	t.Helper()
+	l.on(t, machine, "pkill", "-STOP", "-f", "kuorum agent")
+	goOn := sync.OnceFunc(func() { l.on(t, machine, "pkill", "-CONT", "-f", "kuorum agent") })
+	defer goOn()
+	joined := make(chan result, 1)
+	go func() { joined <- l.tryJoin(t, machine, token, "--timeout", "2m") }()
+	eventually(t, 30*time.Second, func() error { _, err := os.Stat(l.disk(machine, "etc/kuorum/node")); return err })
+	meanwhile()
+	goOn()
+	if r := <-joined; r.code != 0 {
+		t.Fatalf("%s does not join: exit code %d\n%s%s", machine, r.code, r.out, r.talk)
+	}
 }
 
 func (l *lab) begin(t *testing.T, args ...string) *exec.Cmd {
