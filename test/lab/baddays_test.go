@@ -286,7 +286,7 @@ func flip(t *testing.T, pattern, marker string) (found bool) {
 // go on, nothing acknowledged is lost, the status names the disk, and when there
 // is room again the member comes back by itself. That of the third server is filled by pods.
 func TestFullDisk(t *testing.T) {
-	besideShared(t)
+	afterShared(t)
 	l := ownLab(t, "disk", "--servers", "3")
 	l.awaitReady(t)
 	leader := l.awaitEtcd(t, "healthy").Leader

@@ -93,7 +93,7 @@ func (l *lab) awaitCause(t *testing.T, cause string) {
 // TestFaults: what is broken on purpose is broken as it was ordered, is found
 // by the status, ends by itself or by hand, and leaves an account and nothing else.
 func TestFaults(t *testing.T) {
-	l := threeServersBeside(t)
+	l := threeServers(t)
 	t.Cleanup(func() {
 		l.run(t, "fault", "heal", "--all")
 		l.run(t, "up", l.name)

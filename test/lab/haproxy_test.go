@@ -15,7 +15,7 @@ import (
 // API, whichever of them fails, and follow the servers and the authorities by
 // themselves, with the connections that they have.
 func TestHAProxyEndpoint(t *testing.T) {
-	besideShared(t)
+	afterShared(t)
 	text := "apiVersion: kuorum.dev/v1alpha1\nkind: Cluster\nmetadata: {name: lb}\nspec: {servers: 1, endpoint: {type: haproxy}}\n"
 	file := fileOf(t, text)
 	l := ownLab(t, "lb", "-f", file)

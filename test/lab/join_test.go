@@ -205,7 +205,7 @@ func (l *lab) address(t *testing.T, machine string) string {
 // TestJoinKilledAtEveryMoment cuts the power of a machine that joins: it has
 // joined, or nothing is left of it.
 func TestJoinKilledAtEveryMoment(t *testing.T) {
-	l := threeServersBeside(t)
+	l := threeServers(t)
 	before := l.shape(t)
 	w, end := l.underWrites(t, "killed")
 	defer end()

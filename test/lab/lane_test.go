@@ -12,7 +12,7 @@ import (
 //
 //  1. threeServers: on the shared lab, with the host to themselves. For those that reckon in seconds.
 //  2. threeServersBeside and besideShared: two at a time, one on the shared lab and one on a lab of its own.
-//     For those that mostly wait for timers, and hold with half of the processors.
+//     For those that mostly wait for timers, and hold with their lab's share of the processors.
 //  3. afterShared: on a lab of their own, when the shared one has ended. For those that keep the host busy, or look at it.
 
 // lane is tests that run one after another, in the order in which they were begun.

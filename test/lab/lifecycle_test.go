@@ -199,7 +199,7 @@ spec:
 
 // TestUpFromFile brings up what a file says, down to the last field.
 func TestUpFromFile(t *testing.T) {
-	besideShared(t)
+	afterShared(t)
 	file := fileOf(t, customCluster)
 	l := ownLab(t, "custom", "-f", file)
 	got := l.kubectl(t, "get", "nodes", "-o", `jsonpath={range .items[*]}{.metadata.name} {.metadata.labels.disktype} {.spec.podCIDR} {.status.capacity.pods} {.status.addresses[0].address}{"\n"}{end}`)

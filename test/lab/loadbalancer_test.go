@@ -13,7 +13,7 @@ import (
 // TestLoadBalancerServices: a Service gets an address of cluster.yaml, at which a machine that is no node of
 // Kubernetes reaches it, whichever node is lost, the only server too.
 func TestLoadBalancerServices(t *testing.T) {
-	besideShared(t)
+	afterShared(t)
 	text := "apiVersion: kuorum.dev/v1alpha1\nkind: Cluster\nmetadata: {name: pool}\n" +
 		"spec: {servers: 1, etcdNodes: 1, workers: 2, network: {loadBalancers: {addresses: [198.18.0.200-198.18.0.201]}}}\n"
 	file := fileOf(t, text)

@@ -169,7 +169,7 @@ func (l *lab) calledBack(t *testing.T, wrong string) {
 // leads everything, and would have the virtual IP back by its priority.
 func TestFlappingLink(t *testing.T) {
 	const minute = time.Minute
-	l := threeServersBeside(t)
+	l := threeServers(t)
 	l.awaitReady(t)
 	l.awaitEtcd(t, "healthy")
 	defer l.sparesContainers(t)()

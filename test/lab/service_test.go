@@ -292,7 +292,7 @@ func TestPodsNeedNoControlPlane(t *testing.T) {
 			t.Fatalf("a pod does not reach its Service: %v", err)
 		}
 	}
-	mended := func(damage, whole string, meanwhile func()) { // not on cp2, whose agent may not have seen the table since TestPodNetworkHeals
+	mended := func(damage, whole string, meanwhile func()) {
 		t.Helper()
 		l.on(t, "cp3", "sh", "-c", damage)
 		patiently(t, 15*time.Second, func() error {
