@@ -143,7 +143,7 @@ func (s *Service) promote(ctx context.Context, j join, r Report) (Progress, erro
 	case m.ID == "":
 		return Progress{}, takenBack(j.Name) // somebody took its member off the list
 	case !answers(r):
-		return Progress{Waits: "its etcd does not answer yet", Initial: initialCluster(members, cluster.Node{Name: j.Name, Role: j.Role, Address: j.Address})}, nil
+		return Progress{Waits: "its etcd does not answer yet", Initial: initialCluster(members, j.Name, j.PeerURL)}, nil
 	case !m.Learner:
 		return Progress{Done: true}, nil
 	}

@@ -103,7 +103,7 @@ func TestInitialCluster(t *testing.T) {
 		{ID: "a", Name: "cp1", PeerURLs: []string{"https://10.0.0.1:2380", "https://10.1.0.1:2380"}},
 		{ID: "b", PeerURLs: []string{"https://10.0.0.2:2380"}}, // has never started
 		{ID: "c", PeerURLs: []string{"https://10.0.0.3:2380"}, Learner: true},
-	}, cp3)
+	}, cp3.Name, peerURL(cp3))
 	want := component.InitialCluster{
 		Members: "cp1=https://10.0.0.1:2380,cp1=https://10.1.0.1:2380,b=https://10.0.0.2:2380,cp3=https://10.0.0.3:2380", State: "existing",
 	}

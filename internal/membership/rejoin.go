@@ -252,7 +252,7 @@ func (s *Service) addAgain(ctx context.Context, node cluster.Node) (component.In
 		return component.InitialCluster{}, err
 	}
 	s.Log.Info("a member joins again", "node", node.Name)
-	return initialCluster(members, node), nil
+	return initialCluster(members, node.Name, peerURL(node)), nil
 }
 
 // AskRejoin asks a server, another one than self, to let self join again.

@@ -246,7 +246,7 @@ func (s *Service) admit(ctx context.Context, set *pki.Set, a attempt) (Admission
 	if err != nil {
 		return Admission{}, err
 	}
-	admission.Initial = initialCluster(members, node)
+	admission.Initial = initialCluster(members, node.Name, peerURL(node))
 	return admission, nil
 }
 
@@ -352,13 +352,13 @@ func peerURL(n cluster.Node) string {
 }
 
 // initialCluster is what etcd wants to be told when it starts for the first
-// time: the whole list, with a name for each.
-func initialCluster(members []cluster.EtcdMember, joining cluster.Node) component.InitialCluster {
+// time: the whole list, with a name for each. The one at joinsAt has none yet.
+func initialCluster(members []cluster.EtcdMember, joining, joinsAt string) component.InitialCluster {
 	var list []string
 	for _, m := range members {
 		name := m.Name
-		if slices.Contains(m.PeerURLs, peerURL(joining)) {
-			name = joining.Name
+		if slices.Contains(m.PeerURLs, joinsAt) {
+			name = joining
 		}
 		for _, url := range m.PeerURLs {
 			list = append(list, cmp.Or(name, m.ID)+"="+url)
