@@ -50,7 +50,7 @@ lab: ## test with real clusters, as root
 
 # That machine has a clock of its own, so it can do with the processor time that the others leave.
 emulated:
-	nice $(go) test -count=1 -timeout=70m -tags lab ./test/vm
+	nice $(go) test -count=1 -timeout=45m -tags lab ./test/vm
 
 # The first of these have less than a second to spare. The next ones mostly wait for timers; the longest come first.
 native:

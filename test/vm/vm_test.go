@@ -33,7 +33,7 @@ func TestFreshDebian(t *testing.T) {
 // tests of labs.
 func run(t *testing.T, name string, args ...string) string {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), 65*time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), 40*time.Minute)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, name, args...)
 	// Some have children, which would hold the output open, and files that they remove.
