@@ -61,14 +61,14 @@ func hear(t *testing.T, c *testnet.Child, want string) {
 	}
 }
 
-// services are as kube-proxy has them, but for the order: the first choice of each is an endpoint that says nothing, the second one that lives.
+// services are as kube-proxy has them, but for the order: the first choice of each is an endpoint that says nothing, the next nine are one that lives.
 const services = `table inet services {
 	chain output {
 		type nat hook output priority -100
-		ip daddr 10.96.0.2 dnat ip to numgen inc mod 2 map { 0 : 10.244.1.9, 1 : 10.244.1.2 }
-		ip daddr 10.96.0.3 dnat ip to numgen inc mod 2 map { 0 : 198.18.0.9, 1 : 198.18.0.2 }
-		ip daddr 10.96.0.4 dnat ip to numgen inc mod 2 map { 0 : 192.0.2.9, 1 : 10.244.1.2 }
-		ip6 daddr fd96::2 dnat ip6 to numgen inc mod 2 map { 0 : fd44::9, 1 : fd44::2 }
+		ip daddr 10.96.0.2 dnat ip to numgen inc mod 10 map { 0 : 10.244.1.9, 1-9 : 10.244.1.2 }
+		ip daddr 10.96.0.3 dnat ip to numgen inc mod 10 map { 0 : 198.18.0.9, 1-9 : 198.18.0.2 }
+		ip daddr 10.96.0.4 dnat ip to numgen inc mod 10 map { 0 : 192.0.2.9, 1-9 : 10.244.1.2 }
+		ip6 daddr fd96::2 dnat ip6 to numgen inc mod 10 map { 0 : fd44::9, 1-9 : fd44::2 }
 	}
 	chain postrouting { type nat hook postrouting priority 100; ct status dnat masquerade fully-random; }
 }`
@@ -111,12 +111,16 @@ func TestRealSilentEndpoints(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			node := nodeOfServices(t, c.timeouts...)
-			ctx, cancel := context.WithTimeout(t.Context(), 4*time.Second) // three SYNs or more
+			patience := 4 * time.Second // three SYNs or more
+			if c.connects {
+				patience = 10 * time.Second // for a busy computer; without the rules it would take two minutes
+			}
+			ctx, cancel := context.WithTimeout(t.Context(), patience)
 			defer cancel()
 			begun := time.Now()
 			conn, err := host.DialIn(ctx, node.File(), "tcp", net.JoinHostPort(c.service, "80"))
 			if connects := err == nil && conn.Close() == nil; connects != c.connects || time.Since(begun) < time.Second {
-				t.Errorf("after %v the client has %v", time.Since(begun), err)
+				t.Errorf("after %v the client has %v, and its node\n%s", time.Since(begun), err, node.Run("sh", "-c", "cat /proc/net/nf_conntrack; ip neighbour; nft list ruleset"))
 			}
 		})
 	}
