@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"os/exec"
-	"strings"
 )
 
 // pool are the addresses of Services of type LoadBalancer, one for each spec that runs and some more.
@@ -57,7 +56,7 @@ func (o *options) forNetwork() error {
 	default:
 		return fmt.Errorf("there is no lab for the network %q: say vxlan or host-gw", o.network)
 	}
-	o.skip = strings.TrimSuffix(skip+"|"+o.skip, "|")
+	o.skip = either(skip, o.skip)
 	return nil
 }
 

@@ -17,10 +17,6 @@ import (
 	"time"
 )
 
-// floods is the file of specs of which one has a Deployment mutated to 1337 replicas. Hundreds of pods
-// start, and keep a small computer busy for minutes after the spec has ended: they come last.
-const floods = "e2e/apimachinery/mutatingadmissionpolicy.go"
-
 // seed is of an order that keeps six processes busy nearly to the end. With another one for each run the same specs take up
 // to three minutes more, and nobody can tell whether a lab gets slower.
 const seed = "1798072674"
@@ -68,7 +64,7 @@ func (p place) runSuite(ctx context.Context, o options, previous baseline) (err 
 	return p.verdict(o, chosen, leftErr)
 }
 
-// runSpecs runs those that may run beside others, then those that may not. It returns how all that o chooses have
+// runSpecs runs one part after the other. It returns how all that o chooses have
 // ended: now, or earlier if they have passed then.
 func (p place) runSpecs(ctx context.Context, o options, nodes int, earlier outcomes) (outcomes, error) {
 	config := p.kubeconfig()
@@ -77,10 +73,7 @@ func (p place) runSpecs(ctx context.Context, o options, nodes int, earlier outco
 	}
 	chosen := maps.Clone(earlier)
 	maps.DeleteFunc(chosen, func(name string, how state) bool { return how != passed || !o.chooses(name) })
-	args := []string{"run", "--no-color", "-v", "--timeout=" + o.limit(), "--seed=" + seed, "--focus=" + o.focus}
-	if o.skip != "" {
-		args = append(args, "--skip="+o.skip)
-	}
+	args := []string{"run", "--no-color", "-v", "--timeout=" + o.limit(), "--seed=" + seed}
 	for name := range chosen {
 		args = append(args, "--skip="+regexp.QuoteMeta(name)+"$")
 	}
@@ -92,12 +85,9 @@ func (p place) runSpecs(ctx context.Context, o options, nodes int, earlier outco
 		suite = append(suite, "--clean-start")
 	}
 	start := time.Now()
-	for part, side := range []struct {
-		file, labels string
-		procs        int
-	}{{"--skip-file=", "!Serial", o.procs}, {"--skip-file=", "Serial", 1}, {"--focus-file=", "", 1}} {
-		report := fmt.Sprintf("%s-%d", start.UTC().Format(stamp), part+1)
-		these := []string{side.file + floods, "--label-filter=" + side.labels, "--procs=" + strconv.Itoa(side.procs), "--output-dir=" + p.results, "--junit-report=" + report + ".xml"}
+	for i, part := range o.parts() {
+		report := fmt.Sprintf("%s-%d", start.UTC().Format(stamp), i+1)
+		these := append(part.flags(), "--output-dir="+p.results, "--junit-report="+report+".xml")
 		ended, err := p.watch(ctx, filepath.Join(p.results, report+".log"), filepath.Join(p.bin, "ginkgo"), slices.Concat(args, these, suite)...)
 		if err != nil {
 			return nil, err

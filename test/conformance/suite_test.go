@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -82,7 +83,7 @@ func (s stage) expect(o options, script, want string) {
 cd "${0%/*}"
 ends() { printf '%s\n' ---------- "[sig-x] $1 [sig-x]" "• ${2:+[$2] }[0.1 seconds]"; }
 echo Will run 0 of 9 specs
-case "$*" in *'!Serial'*) ;; *) exit ;; esac
+case "$*" in *-1.xml*) ;; *) exit ;; esac
 `+script)
 	<-time.After(time.Second) // logs are named by it
 	o.times = max(o.times, 1)
@@ -198,4 +199,27 @@ func TestResumeSaysWhatWasNotRun(t *testing.T) {
 func TestMemoryIsJudgedOfASecondTry(t *testing.T) {
 	const tries = "if mkdir tried; then ends a FAILED; else ends a; echo 16 38 92 150 >has; fi"
 	onStage(t, func(s stage) { s.expect(options{smoke: true}, tries, "more than before") })
+}
+
+func TestSpecsInAHurryRunAlone(t *testing.T) {
+	const spec = "[sig-network] Services should fallback to local terminating endpoints when there are no ready endpoints with externalTrafficPolicy=Local"
+	for _, c := range []struct {
+		o    options
+		want []int // the processes of the parts that would run it
+	}{
+		{options{procs: 8, focus: `\[sig-network\]`}, []int{1}},
+		{options{procs: 8, focus: `\[sig-network\]`, skip: "terminating"}, nil},
+		{options{procs: 8, focus: `\[Conformance\]`}, nil},
+	} {
+		var got []int
+		for _, p := range c.o.parts() {
+			forPlainSpecs := p.labels != "Serial" && p.file != "--focus-file="+floods
+			if forPlainSpecs && (options{focus: p.focus, skip: p.skip}).chooses(spec) {
+				got = append(got, p.procs)
+			}
+		}
+		if !slices.Equal(got, c.want) {
+			t.Errorf("%+v: it runs in parts of %v processes, want %v", c.o, got, c.want)
+		}
+	}
 }
