@@ -14,6 +14,7 @@ import (
 	"path"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 )
@@ -32,6 +33,7 @@ var layers = []string{
 
 const (
 	maxLines        = 400 // of a file that is no test
+	maxTestLines    = 500 // of one that is: tables take room
 	maxFiles        = 12  // of a package, without tests
 	maxDependencies = 20  // that go.mod requires directly
 )
@@ -192,13 +194,32 @@ func TestPackagesStaySmallAndExplained(t *testing.T) {
 	}
 }
 
+func TestTestsStaySmall(t *testing.T) {
+	for _, file := range goFiles(t, "internal", "cmd", "test", "bench") {
+		src, err := os.ReadFile(file)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if n := bytes.Count(src, []byte("\n")); isTest(file) && n > maxTestLines {
+			t.Errorf("%s has %d lines, %d are allowed: give one of its subjects a file", file, n, maxTestLines)
+		}
+	}
+}
+
+func isTest(file string) bool { return strings.HasSuffix(file, "_test.go") }
+
 // sources lists the Go files below dirs that are no tests.
 func sources(t *testing.T, dirs ...string) []string {
+	t.Helper()
+	return slices.DeleteFunc(goFiles(t, dirs...), isTest)
+}
+
+func goFiles(t *testing.T, dirs ...string) []string {
 	t.Helper()
 	var found []string
 	for _, dir := range dirs {
 		err := filepath.WalkDir(dir, func(name string, d fs.DirEntry, err error) error {
-			if err == nil && !d.IsDir() && path.Ext(name) == ".go" && !strings.HasSuffix(name, "_test.go") {
+			if err == nil && !d.IsDir() && path.Ext(name) == ".go" {
 				found = append(found, name)
 			}
 			return err
@@ -223,7 +244,7 @@ func TestGuaranteesNameTests(t *testing.T) {
 	written := map[string]bool{}
 	declared := regexp.MustCompile(`(?m)^func ((?:Test|Fuzz)\w+)\(`)
 	err = filepath.WalkDir(".", func(path string, _ fs.DirEntry, err error) error {
-		if err != nil || !strings.HasSuffix(path, "_test.go") {
+		if err != nil || !isTest(path) {
 			return err
 		}
 		source, err := os.ReadFile(path)
