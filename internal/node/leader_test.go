@@ -371,3 +371,22 @@ func TestSightOf(t *testing.T) {
 		t.Errorf("(-want +got):\n%s", diff)
 	}
 }
+
+// TestSilentHeirCostsOneLeadOnly: a handover that gets no answer leaves the others their time, and holds the stop up for no longer.
+func TestSilentHeirCostsOneLeadOnly(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		begun, handedOver := time.Now(), false
+		silent := func(ctx context.Context) { <-ctx.Done() }
+		slow := func(ctx context.Context) {
+			select {
+			case <-time.After(yieldPatience - time.Millisecond):
+				handedOver = true
+			case <-ctx.Done():
+			}
+		}
+		atOnce(t.Context(), yieldPatience, silent, slow, silent)
+		if took := time.Since(begun); !handedOver || took != yieldPatience {
+			t.Errorf("after %v of %v the slow one has handed over: %v", took, yieldPatience, handedOver)
+		}
+	})
+}
