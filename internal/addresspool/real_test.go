@@ -25,7 +25,7 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	os.Exit(testnet.Main(m, map[string]testnet.Role{"hold": holdPlace, "api": serveAPI, "serve": serve, "get": get, "local": localPod}))
+	os.Exit(testnet.Main(m, map[string]testnet.Role{"check": checkOnce, "hold": holdPlace, "api": serveAPI, "serve": serve, "get": get, "local": localPod}))
 }
 
 func holdPlace(args []string) error {

@@ -7,6 +7,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
+	"log/slog"
 	"maps"
 	"net"
 	"net/netip"
@@ -237,5 +239,32 @@ func TestRealHoldersThatDisagree(t *testing.T) {
 	t.Cleanup(func() { _ = conn.Close() })
 	if _, err := ask(conn, "hello", 5*time.Second); !errors.Is(err, syscall.ECONNREFUSED) {
 		t.Errorf("no node has kept the packet, and said that nobody listens: %v", err)
+	}
+}
+
+// checkOnce checks the health at a URL as a director does, prints what it has found, and lives on.
+func checkOnce(args []string) error {
+	fmt.Println(newDirector(aPlace(), slog.Default()).answers(context.Background(), args[0]))
+	_, err := io.Copy(io.Discard, os.Stdin)
+	return err
+}
+
+// TestRealSilentPortLeavesNoSocket: with two checks a second, those that the kernel tries for two minutes would be hundreds for each Service.
+func TestRealSilentPortLeavesNoSocket(t *testing.T) {
+	t.Parallel()
+	sw := testnet.New(t)
+	holder, node := sw.Machine("holder", "10.77.0.11/24"), sw.Machine("node", "10.77.0.12/24")
+	node.Run("nft", strings.Replace(unready, "reject with tcp reset", "drop", 1))
+	if found := testnet.Talk(t, holder.Role("check", "http://10.77.0.12:32000/")).Next(30 * time.Second); found != "false" {
+		t.Fatalf("the check has found %q", found)
+	}
+	for begun := time.Now(); ; pause.For(t.Context(), 100*time.Millisecond) {
+		left := holder.Run("ss", "--no-header", "--tcp", "state", "syn-sent")
+		if left == "" {
+			return
+		}
+		if time.Since(begun) > 10*time.Second {
+			t.Fatalf("it goes on to connect:\n%s", left)
+		}
 	}
 }
