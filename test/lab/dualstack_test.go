@@ -61,9 +61,12 @@ func TestDualStack(t *testing.T) {
 	expect(near, "http://"+services[0], "hello from pod")
 	// Nothing listens there, and only to a machine's own address is there a way back.
 	expect(near, "http://[2001:2::c612:1]", "connection refused")
-	if got := l.on(t, "cp1", "curl", "-sS", "--max-time", "5", "http://[2001:2::c612:65]:30080"); !strings.HasPrefix(got, "hello from pod") {
-		t.Errorf("the NodePort says %q", got)
-	}
+	eventually(t, 15*time.Second, func() error { // this is the first that asks the worker's kube-proxy
+		if r := l.tryOn(t, "cp1", "curl", "-sS", "--max-time", "5", "http://[2001:2::c612:65]:30080"); !strings.HasPrefix(r.out, "hello from pod") {
+			return fmt.Errorf("the NodePort says %q %s", r.out, r.talk)
+		}
+		return nil
+	})
 	l.kubectl(t, "expose", "deployment", "hello", "--name=six", "--port=8080", `--overrides={"spec":{"ipFamilies":["IPv6"]}}`)
 	expect(near, "http://six:8080", "hello from pod") // DNS has an AAAA record, and no other
 

@@ -207,9 +207,12 @@ func TestEtcdTimers(t *testing.T) {
 	besideShared(t)
 	l := ownLab(t, "timers")
 	l.awaitReady(t)
-	if out := l.run(t, "etcd", "timers"); !strings.Contains(out, "possible: heartbeat ") || strings.Count(out, "100ms ") != 3 {
-		t.Errorf("it shows\n%s", out)
-	}
+	patiently(t, noticed, func() error {
+		if out := l.run(t, "etcd", "timers"); !strings.Contains(out, "possible: heartbeat ") || strings.Count(out, "100ms ") != 3 {
+			return fmt.Errorf("it shows\n%s", out)
+		}
+		return nil
+	})
 	others := func(name string) map[string]int {
 		pids := l.pids(t, name)
 		delete(pids, "etcd")
@@ -218,7 +221,7 @@ func TestEtcdTimers(t *testing.T) {
 	}
 	before := others("cp2")
 	_, end := l.underWrites(t, "timers")
-	l.run(t, "etcd", "timers", "--heartbeat", "150ms")
+	l.onceWell(t, "etcd", "timers", "--heartbeat", "150ms")
 	end()
 	for _, m := range l.awaitEtcd(t, "healthy").Members {
 		if m.Status == nil || m.Status.Heartbeat != "150ms" || m.Status.ElectionTimeout != "1.5s" {

@@ -216,7 +216,7 @@ func TestExternalEtcd(t *testing.T) {
 
 // losesTheirs freezes and kills a follower, then another member, then the last, and starts them again when that has lasted for long.
 func (l *lab) losesTheirs(t *testing.T, e *theirs) {
-	leader := l.etcd(t).Leader
+	leader := l.awaitEtcd(t, "healthy").Leader
 	followers := slices.DeleteFunc([]string{"m1", "m2", "m3"}, func(name string) bool { return name == leader })
 	if err := e.running[followers[0]].Process.Signal(syscall.SIGSTOP); err != nil {
 		t.Fatal(err)
@@ -226,10 +226,13 @@ func (l *lab) losesTheirs(t *testing.T, e *theirs) {
 	w.goesOn(t)
 	e.kill(followers[0])
 	l.awaitStatus(t, "degraded", "etcd-down ")
-	s := l.status(t)
-	if text := fmt.Sprint(s.Findings); !strings.Contains(text, "etcd's member "+followers[0]+" does not answer") || s.Quorum.Healthy != 2 || s.Quorum.MayLose != 0 {
-		t.Errorf("%s is dead, and the status says %+v, %s", followers[0], s.Quorum, text)
-	}
+	eventually(t, noticed, func() error {
+		s := l.status(t)
+		if text := fmt.Sprint(s.Findings); !strings.Contains(text, "etcd's member "+followers[0]+" does not answer") || s.Quorum.Healthy != 2 || s.Quorum.MayLose != 0 {
+			return fmt.Errorf("%s is dead, and the status says %+v, %s", followers[0], s.Quorum, text)
+		}
+		return nil
+	})
 	w.goesOn(t)
 	end()
 	over := l.outage(t, "cp1")

@@ -268,6 +268,22 @@ func TestFormerLeaderIsKilled(t *testing.T) {
 	l.awaitReady(t)
 }
 
+// leadsBoth has the server whose scheduler leads take the lead of the controller managers too. That a move succeeds at
+// once is for TestLeaderMove to show, which runs beside no other lab.
+func (l *lab) leadsBoth(t *testing.T) (server string) {
+	t.Helper()
+	patiently(t, time.Minute, func() error {
+		if server = l.leads(t)["scheduler"].Leader; server == "" {
+			return errors.New("no scheduler leads")
+		}
+		if r := try(t, "-c", l.name, "leader", "move", "controller-manager", server); r.code != 0 {
+			return errors.New(r.talk)
+		}
+		return nil
+	})
+	return server
+}
+
 // TestLeasesOfALostServerRunOut: where nobody can know that a leader is dead nobody takes its lease before its time, and
 // when its machine is back it leads no more.
 func TestLeasesOfALostServerRunOut(t *testing.T) {
@@ -276,8 +292,7 @@ func TestLeasesOfALostServerRunOut(t *testing.T) {
 	t.Cleanup(func() { l.run(t, "fault", "heal", "--all") })
 	for _, kind := range []string{"cut", "pause"} {
 		t.Run(kind, func(t *testing.T) {
-			lost := l.leads(t)["scheduler"].Leader
-			l.onceWell(t, "leader", "move", "controller-manager", lost)
+			lost := l.leadsBoth(t)
 			all, before := map[string]*history{}, l.pids(t, lost)
 			for _, program := range programs {
 				all[program] = l.follow(t, program)

@@ -331,6 +331,7 @@ func TestPodNetworkOfSomebodyElse(t *testing.T) {
 	l.on(t, "cp1", "sh", "-c", "echo '"+plugin+"' >/etc/cni/net.d/10-own.conflist")
 	l.kubectl(t, "wait", "--for=condition=Ready", "node/cp1", "--timeout=60s")
 	l.run(t, "image", "import", helloArchive(t, "hello:1"))
+	l.kubectl(t, "wait", "--for=create", "serviceaccount/default", "--timeout=60s") // up has run no pod in this lab
 	l.kubectl(t, "run", "guest", "--image=hello:1")
 	l.kubectl(t, "wait", "--for=condition=Ready", "pod/guest", "--timeout=60s")
 	if ip := l.kubectl(t, "get", "pod", "guest", "-o", "jsonpath={.status.podIP}"); !strings.HasPrefix(ip, "10.244.77.") {

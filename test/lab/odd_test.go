@@ -5,6 +5,7 @@ package lab_test
 import (
 	"bufio"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strconv"
 	"strings"
@@ -15,6 +16,7 @@ import (
 
 // TestOddOrders does ordinary things in an order that nobody plans.
 func TestOddOrders(t *testing.T) {
+	const inOrder = 90 * time.Second // the power of a machine that does not shut down is cut after 150 s and more
 	besideShared(t)
 	l := &lab{name: "odd"}
 	t.Cleanup(func() { try(t, "down", "odd") }) // it is gone already if all is well
@@ -25,7 +27,7 @@ func TestOddOrders(t *testing.T) {
 		l.fault(t, "pause", "cp1/agent")
 		begin := time.Now()
 		l.run(t, stop...)
-		if took := time.Since(begin); took > 45*time.Second {
+		if took := time.Since(begin); took > inOrder {
 			t.Errorf("it took %v: its power was cut", took)
 		}
 		l.run(t, "lab", "start", "cp1")
@@ -42,7 +44,7 @@ func TestOddOrders(t *testing.T) {
 		l.on(t, "cp1", "kuorum", "ctr", "-n", "k8s.io", "tasks", "pause", strings.TrimPrefix(id, "containerd://"))
 		begin := time.Now()
 		l.run(t, stop...)
-		if took := time.Since(begin); took > 45*time.Second {
+		if took := time.Since(begin); took > inOrder {
 			t.Errorf("it took %v: its power was cut", took)
 		}
 		l.run(t, "lab", "start", "cp1")
@@ -60,6 +62,10 @@ func TestOddOrders(t *testing.T) {
 		}
 		if err := syscall.Kill(pid, syscall.SIGKILL); err != nil {
 			t.Fatal(err)
+		}
+		// It counts as running until the kernel has closed its files.
+		if out, err := exec.CommandContext(t.Context(), "flock", "--timeout=30", filepath.Join(tests.dir, "labs", "odd", "lab.lock"), "true").CombinedOutput(); err != nil {
+			t.Fatalf("it does not end: %v %s", err, out)
 		}
 		kuorum(t, "up", "odd")
 		l.awaitReady(t)

@@ -151,7 +151,7 @@ func TestVirtualIPv6OfBalancers(t *testing.T) {
 	first := l.answersAtBoth(t, "cp1", balancers()...)
 	heir := otherBalancer(first)
 	l.hearsMulticast(t, heir)
-	l.run(t, "leader", "move", "vip", heir)
+	l.onceWell(t, "leader", "move", "vip", heir)
 	l.answersAtBoth(t, "cp1", balancers()...)
 
 	own := strings.Fields(l.on(t, heir, "ip", "-brief", "address", "show", "to", "2001:2::c612:0/112"))[2]
