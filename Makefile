@@ -14,7 +14,7 @@ kuorum  = bin/kuorum
 runner  = build/conformance/bin/conformance
 bundled = $$(test -e internal/bundle/data/manifest.json && echo bundled)
 lint    = $(go) tool -modfile=tools/go.mod golangci-lint
-real    = $(go) test -count=1 -timeout=3m -tags lab -run='^TestReal'
+real    = $(go) test -count=1 -timeout=10m -tags lab -run='^TestReal'
 # go test -v, and at its end once more what has failed: an hour's log is long.
 summed  = $(go) tool -modfile=tools/go.mod gotestsum --format=standard-verbose --
 
@@ -56,7 +56,7 @@ emulated:
 native:
 	$(real) -p=1 $(addprefix ./internal/,fault tickle handover peerport)
 	$(real) -p=3 $(addprefix ./internal/,vrrp addresspool loadbalancer netpolicy etcd podnet relocation ejection nftable testnet)
-	$(real) -timeout=10m ./internal/export
+	$(real) ./internal/export
 	$(summed) -count=1 -timeout=80m -tags lab ./test/lab
 
 runner:

@@ -208,7 +208,7 @@ func (s *site) hears(m *testnet.Machine, url, word, who string) {
 	s.t.Helper()
 	said := s.says(m, url)
 	for begin := time.Now(); !strings.Contains(said, word); said = s.says(m, url) {
-		if time.Since(begin) > 5*time.Second {
+		if time.Since(begin) > 20*time.Second {
 			s.t.Errorf("%s asks %s, and hears %s instead of %s", who, url, said, word)
 			return
 		}

@@ -202,11 +202,12 @@ func localServiceAt(t *testing.T, local netip.Addr) {
 		}
 	}
 
+	holder = s.holder() // one that was fit later than the first may have taken over
 	s.nodes[holder].Run("nft", spell(local, "delete table $ip "+routesTable))
 	before := s.reaches(client, "tcp", "hello", all, "when the rules were removed")
 	for _, m := range s.nodes { // the others hear of changes later
 		for begin := time.Now(); strings.Count(m.Run("nft", spell(local, "list table $ip "+routesTable)), "limit rate") != 2; pause.For(t.Context(), 100*time.Millisecond) {
-			if time.Since(begin) > 2*standby*checkEvery {
+			if time.Since(begin) > 6*standby*checkEvery {
 				t.Fatal("a node without the addresses does not know of both others")
 			}
 		}

@@ -307,9 +307,13 @@ func TestRealFullHAProxyIsWell(t *testing.T) {
 	p := Plan{Cluster: "test", Servers: []Server{newAPIServer(t, "one", ours, APIName).Server}, Listen: freePort(t), CA: ours.file, Check: time.Second}
 	url := startHAProxy(t, p)
 	until(t, "HAProxy is well", func() bool { return health(t, url) == http.StatusOK })
+	const room = 75 // of 80, at the least
 	served := 0
-	for ; ; served++ {
-		limited, cancel := context.WithTimeout(t.Context(), time.Second)
+	for patience := within; ; served++ {
+		if served == room {
+			patience = time.Second // one of the next will wait in vain
+		}
+		limited, cancel := context.WithTimeout(t.Context(), patience)
 		c, err := dial(limited, p.Listen)
 		cancel()
 		if err != nil {
@@ -317,7 +321,7 @@ func TestRealFullHAProxyIsWell(t *testing.T) {
 		}
 		t.Cleanup(func() { _ = c.conn.Close() })
 	}
-	if got := health(t, url); got != http.StatusOK || served < 75 {
+	if got := health(t, url); got != http.StatusOK || served < room {
 		t.Errorf("with %d clients of 80 it says %d", served, got)
 	}
 }

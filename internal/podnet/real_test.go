@@ -94,6 +94,14 @@ func nodeOfServices(t *testing.T, timeouts ...string) *testnet.Machine {
 	return node
 }
 
+// dialTime is how long a client tries: three SYNs or more if it is to hear nothing, and enough for a busy computer if it is to be answered.
+func dialTime(answered bool) time.Duration {
+	if answered {
+		return 10 * time.Second // conntrack by itself forgets a SYN after two minutes
+	}
+	return 4 * time.Second
+}
+
 func TestRealSilentEndpoints(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
@@ -111,11 +119,7 @@ func TestRealSilentEndpoints(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			node := nodeOfServices(t, c.timeouts...)
-			patience := 4 * time.Second // three SYNs or more
-			if c.connects {
-				patience = 10 * time.Second // for a busy computer; without the rules it would take two minutes
-			}
-			ctx, cancel := context.WithTimeout(t.Context(), patience)
+			ctx, cancel := context.WithTimeout(t.Context(), dialTime(c.connects))
 			defer cancel()
 			begun := time.Now()
 			conn, err := host.DialIn(ctx, node.File(), "tcp", net.JoinHostPort(c.service, "80"))
@@ -197,7 +201,7 @@ func TestRealOnlyDNSAtItsAddress(t *testing.T) {
 	hear(t, testnet.Talk(t, node.Role("pod")), "ready")
 	hear(t, testnet.Talk(t, node.Role("tables", "1s")), "looked")
 	for to, want := range map[string]string{"10.244.1.1:80": "<nil>", "169.254.20.10:53": "refused", "169.254.20.10:80": "timeout"} {
-		ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
+		ctx, cancel := context.WithTimeout(t.Context(), dialTime(want != "timeout"))
 		conn, err := host.DialIn(ctx, pod.File(), "tcp", to)
 		cancel()
 		if err == nil {

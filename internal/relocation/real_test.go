@@ -149,6 +149,8 @@ func TestRealMembersFindEachOther(t *testing.T) {
 	s.start()
 	s.await("cp1", "put", "before", "kept")
 	before, _ := s.ids("cp1")
+	s.await("cp2", "get", "before") // two are a quorum: the third may have nothing on its disk yet
+	s.await("cp3", "get", "before")
 	s.stop()
 
 	s.spec = mustApply(t, s.spec, map[string]string{"cp1": "198.18.0.61", "cp2": "198.18.0.62", "cp3": "198.18.0.63"})

@@ -31,9 +31,13 @@ func echo([]string) error {
 	return Echo(ln)
 }
 
-// ask says a word to the echo at an address, and prints what it hears.
+// ask says a word to the echo at an address, which has some time to accept, and prints what it hears.
 func ask(args []string) error {
-	conn, err := net.DialTimeout("tcp", net.JoinHostPort(args[0], "7000"), 700*time.Millisecond)
+	patience, err := time.ParseDuration(args[1])
+	if err != nil {
+		return err
+	}
+	conn, err := net.DialTimeout("tcp", net.JoinHostPort(args[0], "7000"), patience)
 	if err != nil {
 		return err
 	}
@@ -66,13 +70,14 @@ func connects(t *testing.T) {
 	if got := Talk(t, a.Role("echo")).Next(10 * time.Second); got != "ready" {
 		t.Fatalf("the echo says %q", got)
 	}
-	hears := func(n Namespace, address string) bool {
-		out, err := n.Role("ask", address).Output()
+	hearsWithin := func(patience string, n Namespace, address string) bool {
+		out, err := n.Role("ask", address, patience).Output()
 		if _, refused := errors.AsType[*exec.ExitError](err); err != nil && !refused {
 			t.Fatal(err)
 		}
 		return string(out) == "hello\n"
 	}
+	hears := func(n Namespace, address string) bool { return hearsWithin("10s", n, address) }
 	for what, got := range map[string]bool{
 		"by IPv4": hears(b.Namespace, "10.79.0.1"), "by IPv6": hears(b.Namespace, "fd79::1"),
 		"from the switch": hears(sw.Namespace, "10.79.0.1"), "on the loopback": hears(a.Namespace, "127.0.0.1"),
@@ -88,7 +93,7 @@ func connects(t *testing.T) {
 		t.Error("its processes are not found, so it is not known whether they end")
 	}
 	a.Cut()
-	if hears(b.Namespace, "10.79.0.1") {
+	if hearsWithin("700ms", b.Namespace, "10.79.0.1") {
 		t.Error("a machine is heard whose cable is out")
 	}
 	if !strings.Contains(a.Run("ip", "link", "show", Link), "LOWER_UP") {
