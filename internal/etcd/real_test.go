@@ -109,8 +109,8 @@ func TestRealSilentPeer(t *testing.T) {
 	}
 }
 
-// TestRealFlaps: a leader's link that comes and goes is noticed. One follower's is not the leader's trouble.
-// That three times are enough is for TestFlaps to show: on a busy computer the watch looks less often, and may miss one.
+// TestRealFlaps: a leader's link that comes and goes is noticed as it comes for the third time.
+// One follower's is not the leader's trouble.
 func TestRealFlaps(t *testing.T) {
 	at, leader := threeMembers(t, "beat")
 	flap := func(name string) {
@@ -128,12 +128,10 @@ func TestRealFlaps(t *testing.T) {
 	if got := leader.Next(time.Second); got != "" {
 		t.Errorf("a follower's link comes and goes, and the leader says %q", got)
 	}
-	var got string
-	for i := 0; i < 6 && got == ""; i++ {
+	for range 3 {
 		flap("leader")
-		got = leader.Next(100 * time.Millisecond)
 	}
-	if !strings.HasPrefix(got, "flaps [10.78.1.") {
+	if got := leader.Next(5 * time.Second); !strings.HasPrefix(got, "flaps [10.78.1.") {
 		t.Errorf("the leader's link comes and goes, and it says %q", got)
 	}
 }
