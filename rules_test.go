@@ -166,14 +166,7 @@ func ours(importPath string) string {
 func TestPackagesStaySmallAndExplained(t *testing.T) {
 	files, comments := map[string]int{}, map[string]int{}
 	for _, file := range sources(t, "internal", "cmd") {
-		src, err := os.ReadFile(file)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if n := bytes.Count(src, []byte("\n")); n > maxLines {
-			t.Errorf("%s has %d lines, %d are allowed", file, n, maxLines)
-		}
-		parsed, err := parser.ParseFile(token.NewFileSet(), file, src, parser.PackageClauseOnly|parser.ParseComments)
+		parsed, err := parser.ParseFile(token.NewFileSet(), file, nil, parser.PackageClauseOnly|parser.ParseComments)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -194,14 +187,18 @@ func TestPackagesStaySmallAndExplained(t *testing.T) {
 	}
 }
 
-func TestTestsStaySmall(t *testing.T) {
+func TestFilesStaySmall(t *testing.T) {
 	for _, file := range goFiles(t, "internal", "cmd", "test", "bench") {
 		src, err := os.ReadFile(file)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if n := bytes.Count(src, []byte("\n")); isTest(file) && n > maxTestLines {
-			t.Errorf("%s has %d lines, %d are allowed: give one of its subjects a file", file, n, maxTestLines)
+		limit := maxLines
+		if isTest(file) {
+			limit = maxTestLines
+		}
+		if n := bytes.Count(src, []byte("\n")); n > limit {
+			t.Errorf("%s has %d lines, %d are allowed: give one of its subjects a file", file, n, limit)
 		}
 	}
 }
