@@ -49,7 +49,7 @@ func (o *options) forNetwork() error {
 	skip := notHere()
 	switch o.network {
 	case "vxlan":
-		o.machines, o.focus, skip = zoned, cmp.Or(o.focus, `\[sig-network\]`), skip+"|"+needRouted()
+		o.machines, o.focus, skip = zoned, cmp.Or(o.focus, `\[sig-network\]`), either(skip, needRouted())
 		o.procs += 2 // two specs wait for rolling updates, from the first minute to the last
 	case "host-gw":
 		o.machines, o.focus = routed, cmp.Or(o.focus, needRouted())

@@ -10,7 +10,7 @@ import (
 // start, and keep a small computer busy for minutes after the spec has ended: they come last.
 const floods = "e2e/apimachinery/mutatingadmissionpolicy.go"
 
-// inAHurry are specs that have the 100 s in which a pod ends to call kubectl exec 10 or 15 times, and sleep for half of that time. Upstream does
+// inAHurry are specs that have the 100 s in which a pod ends to call kubectl exec 10 or 15 times, and half of it is spent waiting. Upstream does
 // not mark them [Serial], but beside others on a small computer each call takes seconds, and the pod is gone before the last.
 func inAHurry() []string {
 	const fallback = "[sig-network] Services should fallback to local terminating endpoints when there are no ready endpoints with "
