@@ -68,7 +68,7 @@ type director struct {
 	log   *slog.Logger
 	// The kernel and the network.
 	load    func(ctx context.Context, rules string) error
-	loaded  func() bool
+	count   func() int // of the rules that are loaded; 0 if that is not known
 	answers func(ctx context.Context, url string) bool
 
 	holds   atomic.Bool
@@ -89,15 +89,15 @@ func newDirector(p Place, log *slog.Logger) *director {
 	if p.Nodes.Addr().Is6() {
 		family = nftable.IP6
 	}
-	loaded := func() bool {
-		n, err := nftable.Table{Family: family, Name: routesTable}.Rules(0, routesChain)
-		return err == nil && n > 0
+	count := func() int {
+		uses, _ := nftable.Table{Family: family, Name: routesTable}.Uses(0) // they are loaded once more for that
+		return uses
 	}
 	// For any number of targets: new connections would fill conntrack. So would attempts at a port that drops packets,
 	// which net/http does not end with their requests.
 	kept := &http.Transport{IdleConnTimeout: 5 * time.Minute, DialContext: (&net.Dialer{Timeout: look}).DialContext}
 	ask := func(ctx context.Context, url string) bool { return answers(ctx, kept, url) }
-	return &director{place: p, log: log, load: load, loaded: loaded, answers: ask, wake: make(chan struct{}, 1)}
+	return &director{place: p, log: log, load: load, count: count, answers: ask, wake: make(chan struct{}, 1)}
 }
 
 // hold says whether this node has the addresses. It does not block.
@@ -216,10 +216,11 @@ func (d *director) recheck(ctx context.Context, group *sync.WaitGroup, t target)
 type loading struct {
 	routes []route
 	own    netip.Addr
+	rules  int       // that it had then, see director.count
 	looked time.Time // when that was, or it was last found there
 }
 
-// align loads routes if they are news. Every guardEvery it does so too if that has failed, this node has another address, or somebody has removed them.
+// align loads routes if they are news. Every guardEvery it does so too if that has failed, this node has another address, or somebody has removed any of their rules.
 func (d *director) align(ctx context.Context, was *loading, routes []route) {
 	news := was.looked.IsZero() || !reflect.DeepEqual(was.routes, routes)
 	if !news && time.Since(was.looked) < guardEvery {
@@ -228,7 +229,7 @@ func (d *director) align(ctx context.Context, was *loading, routes []route) {
 	own := d.place.ownNow()
 	news = news || own != was.own
 	was.looked, was.own = time.Now(), own
-	if !news && !d.refused.Load() && (len(routes) == 0 || d.loaded()) {
+	if !news && !d.refused.Load() && (len(routes) == 0 || was.rules > 0 && d.count() >= was.rules) {
 		return
 	}
 	err := d.load(ctx, routeRules(own, d.place.Pods, routes))
@@ -241,7 +242,7 @@ func (d *director) align(ctx context.Context, was *loading, routes []route) {
 			d.log.InfoContext(ctx, "a Service with externalTrafficPolicy Local has other nodes", "address", r.address, "nodes", r.nodes)
 		}
 	}
-	was.routes = routes
+	was.routes, was.rules = routes, d.count()
 }
 
 // readLocal keeps nothing of other Services.

@@ -57,7 +57,10 @@ func newWorld(t *testing.T, replies map[string]answer) *world {
 	w := &world{heeds: map[string]func(kubeapi.Event){}, replies: replies}
 	w.director = newDirector(aPlace(), slog.New(slog.NewTextHandler(&w.said, nil)))
 	w.load, w.answers = w.take, w.reply
-	w.loaded = func() bool { return w.sentTo() != "" }
+	w.count = func() (n int) {
+		w.change(func() { n = strings.Count(w.rules, "\n") })
+		return n
+	}
 	go w.run(t.Context(), w)
 	synctest.Wait()
 	return w

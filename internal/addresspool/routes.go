@@ -15,7 +15,6 @@ import (
 
 const (
 	routesTable = "kuorum-local"
-	routesChain = "in" // has a rule whenever the table is loaded
 	noRoutes    = "table $ip " + routesTable + " {}\ndelete table $ip " + routesTable + "\n"
 
 	// buckets is into how many shares a Service's clients are hashed, and so how many nodes get some at most. All nodes
@@ -50,7 +49,7 @@ func routeRules(own netip.Addr, pods netip.Prefix, routes []route) string {
 			fmt.Fprintf(&chains, toNode, n, chainTo(n))
 		}
 	}
-	return spell(pods.Addr(), fmt.Sprintf(routesText, routesTable, &chains, &shares, routesChain, list(addresses), pods))
+	return spell(pods.Addr(), fmt.Sprintf(routesText, routesTable, &chains, &shares, list(addresses), pods))
 }
 
 // routesText is the table, for spell: a $flow names a connection of TCP in the map that has the node of each. What is not plain to see there:
@@ -70,9 +69,9 @@ table $ip %[1]s {
 		tcp flags & (fin | rst) != 0 dup to $flow map @flows delete @flows { $flow : $none } drop
 		meta l4proto tcp dup to $flow map @flows update @flows { $flow timeout 1h : $none } drop
 %[3]s	}
-	chain %[4]s {
+	chain in {
 		type filter hook prerouting priority mangle; policy accept;
-		$ip daddr { %[5]s } $ip saddr != %[6]s iif != lo $ttl > 1 ct state != { established, related } fib daddr type local goto share
+		$ip daddr { %[4]s } $ip saddr != %[5]s iif != lo $ttl > 1 ct state != { established, related } fib daddr type local goto share
 	}
 }
 `

@@ -203,6 +203,8 @@ func localServiceAt(t *testing.T, local netip.Addr) {
 	}
 
 	holder = s.holder() // one that was fit later than the first may have taken over
+	s.nodes[holder].Run("nft", spell(local, "flush chain $ip "+routesTable+" share"))
+	s.reaches(client, "tcp", "hello", all, "when some rules were removed")
 	s.nodes[holder].Run("nft", spell(local, "delete table $ip "+routesTable))
 	before := s.reaches(client, "tcp", "hello", all, "when the rules were removed")
 	for _, m := range s.nodes { // the others hear of changes later
