@@ -85,12 +85,15 @@ func (a *app) agent(ctx context.Context, options node.Options) error {
 	return node.Run(running, options)
 }
 
+// agentLock is held by this machine's agent, from its start to its end.
+const agentLock = component.RunDir + "/node.lock"
+
 // onlyAgent comes before anything is touched: a second one would replace the links and sockets of the first before it found its
 // components taken. A predecessor that was killed takes a moment to vanish.
 func onlyAgent(ctx context.Context) (io.Closer, error) {
 	limited, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
-	lock, err := host.AwaitLock(limited, component.RunDir+"/node.lock")
+	lock, err := host.AwaitLock(limited, agentLock)
 	if errors.Is(err, host.ErrLocked) {
 		return nil, &cluster.Problem{What: "an agent runs on this machine already", Do: "kuorum status tells how it is", Exit: cluster.ExitRefused}
 	}

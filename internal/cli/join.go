@@ -184,8 +184,7 @@ cluster.yaml and of Kubernetes. Then its components stop, and what it kept is mo
 	return cmd
 }
 
-// leaveAlone has the agent stop and put the node away; where no agent answers,
-// nothing of the node runs.
+// leaveAlone has the agent stop and put the node away, and does the latter itself where there is none.
 func (a *app) leaveAlone(ctx context.Context) error {
 	agents, err := membership.NodeClient(component.EtcDir)
 	if err == nil {
@@ -195,22 +194,35 @@ func (a *app) leaveAlone(ctx context.Context) error {
 	case err == nil:
 		return awaitLeft(ctx)
 	case noAgent(err):
-		if err := nothingRuns(component.RecordDir); err != nil {
+		err = putAway(component.EtcDir, component.VarDir, component.RecordDir, agentLock)
+		if !errors.Is(err, host.ErrLocked) {
 			return err
 		}
-		if err := membership.Leave(component.EtcDir, component.VarDir); !errors.Is(err, host.ErrLocked) {
-			return err
-		}
-		if pause.For(ctx, tryEvery) { // the agent moves data, and answers nobody meanwhile
+		if pause.For(ctx, tryEvery) { // an agent that starts, or moves data, answers nobody meanwhile
 			return a.leaveAlone(ctx)
 		}
-		err = host.ErrLocked
 	}
 	return &cluster.Problem{
 		What: "this node cannot be put away", Err: err,
 		Why: "its agent may still run, and etcd's data must not be moved under it",
 		Do:  "sudo, or stop the agent, then again: kuorum leave --force",
 	}
+}
+
+// putAway is membership.Leave for a machine on which no agent answers. The error is host.ErrLocked while its node has one all
+// the same, which holds lock; none starts meanwhile. The agent of a machine that is no node only waits.
+func putAway(etc, data, records, lock string) error {
+	if _, err := membership.Read(etc); !errors.Is(err, membership.ErrNoNode) {
+		held, err := host.LockExclusive(lock)
+		if err != nil {
+			return err
+		}
+		defer held.Close()
+	}
+	if err := nothingRuns(records); err != nil {
+		return err
+	}
+	return membership.Leave(etc, data)
 }
 
 // nothingRuns refuses while components live without their agent, as they do when that cannot start.

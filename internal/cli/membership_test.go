@@ -21,6 +21,7 @@ import (
 
 	"kuorum/internal/agent"
 	"kuorum/internal/cluster"
+	"kuorum/internal/host"
 	"kuorum/internal/membership"
 	"kuorum/internal/pki"
 	"kuorum/internal/step"
@@ -245,6 +246,35 @@ func TestNothingRuns(t *testing.T) {
 	}
 	if err := nothingRuns(records); err == nil || !strings.Contains(err.Error(), "etcd runs") {
 		t.Errorf("it runs: %v", err)
+	}
+}
+
+// TestNodeStaysUnderItsAgent, which does not listen yet when it starts, or has rebuilt its member of etcd.
+func TestNodeStaysUnderItsAgent(t *testing.T) {
+	for name, c := range map[string]struct {
+		file  string
+		agent bool
+		want  error
+	}{
+		"a node with an agent":      {"node", true, host.ErrLocked},
+		"a node without":            {"node", false, nil},
+		"what a failed join leaves": {"cluster.yaml", true, nil},
+	} {
+		etc, data, lock := t.TempDir(), t.TempDir(), filepath.Join(t.TempDir(), "node.lock")
+		if err := os.WriteFile(filepath.Join(etc, c.file), nil, 0o600); err != nil {
+			t.Fatal(err)
+		}
+		if c.agent {
+			held, err := host.LockExclusive(lock)
+			if err != nil {
+				t.Fatal(err)
+			}
+			t.Cleanup(func() { _ = held.Close() })
+		}
+		err := putAway(etc, data, t.TempDir(), lock)
+		if left := membership.HasLeft(etc, data); !errors.Is(err, c.want) || left != (c.want == nil) {
+			t.Errorf("%s: put away: %t, with %v; want %v", name, left, err, c.want)
+		}
 	}
 }
 
