@@ -54,11 +54,11 @@ func (s *Supervisor) keep(ctx context.Context, u *unit) {
 		if u.tellOver(); !goesOn {
 			return
 		}
-		if c != nil && c.asked.Load() || c == nil && s.heldUntil(u) != nil { // no failure
-			continue
-		}
 		if time.Since(began) >= steadyAfter {
 			failures = 0
+		}
+		if c != nil && c.asked.Load() || c == nil && s.heldUntil(u) != nil { // no failure
+			continue
 		}
 		failures++
 		if !s.pause(ctx, u, Backoff(failures)) {

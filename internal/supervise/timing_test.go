@@ -53,6 +53,24 @@ func TestFailuresAreForgottenAfterThirtySeconds(t *testing.T) {
 	}
 }
 
+func TestFailuresAreForgottenOverARestart(t *testing.T) {
+	f := &fakeSystem{life: time.Microsecond}
+	inBubble(t, f, []Process{{Name: "a"}}, func(t *testing.T, s *Supervisor) {
+		pass(10 * time.Second)
+		f.set(func() { f.life = 0 })
+		pass(time.Hour)
+		if err := s.Restart(t.Context(), "a", nil); err != nil {
+			t.Fatal(err)
+		}
+		pass(time.Second)
+		f.last.die("signal: killed")
+		pass(ms)
+		if st := s.States()[0]; st.PID == 0 {
+			t.Errorf("for failures of an hour ago it is %+v", st)
+		}
+	})
+}
+
 func TestMissingProgramIsTriedAgain(t *testing.T) {
 	f := &fakeSystem{missing: errors.New("cannot start program: no such file")}
 	inBubble(t, f, []Process{{Name: "a"}, {Name: "b", After: []string{"a"}}}, func(t *testing.T, s *Supervisor) {
