@@ -165,7 +165,8 @@ func special(path string) bool {
 // file that does not exist holds none, nor does a device. One that holds none need not be writable.
 func (k File) Remove(name string) error {
 	config, err := load(k.Path)
-	if errors.Is(err, os.ErrNotExist) || special(k.Path) || err == nil && !config.names(name) {
+	none := errors.Is(err, os.ErrNotExist) || special(k.Path) || err == nil && !config.names(name)
+	if none && !lockedByUs(k.Path) { // else one that was killed may have left that
 		return nil
 	}
 	return k.modify(func(config tree) {
@@ -184,11 +185,15 @@ func (k File) modify(change func(tree)) error {
 	if err := k.makeDir(filepath.Dir(k.Path)); err != nil {
 		return err
 	}
+	follows := lockedByUs(k.Path)
 	unlock, err := lock(k.Path)
 	if err != nil {
 		return err
 	}
 	defer unlock()
+	if target, err := k.target(); follows && err == nil { // a copy has all of the user's keys
+		host.RemoveTemporary(target)
+	}
 	config, err := load(k.Path)
 	if errors.Is(err, os.ErrNotExist) {
 		config, err = newTree(), nil

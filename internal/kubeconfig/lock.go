@@ -20,6 +20,7 @@ const (
 	// before a reboot, is taken for left behind: it cannot be asked about.
 	foreignLife = time.Minute
 	lockMark    = "kuorum."
+	lockSuffix  = ".lock"
 )
 
 // lock takes the lock that kubectl takes (client-go's): PATH.lock exists. Ours
@@ -28,7 +29,7 @@ const (
 // Kubectl's says nothing of its holder and is never removed. lock blocks for
 // two seconds at most.
 func lock(path string) (unlock func(), err error) {
-	name := path + ".lock"
+	name := path + lockSuffix
 	self, err := host.Self()
 	if err != nil {
 		return nil, fmt.Errorf("cannot lock %s: %w", path, err)
@@ -48,6 +49,12 @@ func lock(path string) (unlock func(), err error) {
 			return nil, held(path, name)
 		}
 	}
+}
+
+// lockedByUs tells whether a kuorum has taken the lock of path, whether that lives or not.
+func lockedByUs(path string) bool {
+	_, ours := readLock(path + lockSuffix)
+	return ours
 }
 
 // takeAway removes a lock that its holder has left behind.

@@ -1,6 +1,7 @@
 package kubeconfig
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"os/exec"
@@ -72,6 +73,19 @@ func TestLockLeftBehind(t *testing.T) {
 				t.Errorf("%v is left", left)
 			}
 		})
+	}
+}
+
+// TestRemoveAfterAKill: the entries were not there yet, or no more. The lock would keep kubectl out, and the copy has all of the user's keys.
+func TestRemoveAfterAKill(t *testing.T) {
+	dir := t.TempDir()
+	path := filepath.Join(dir, "config")
+	if err := errors.Join(os.Symlink(lockMark+nobody(t), path+".lock"), os.WriteFile(filepath.Join(dir, ".tmp-config-1"), nil, 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	err := File{Path: path, UID: -1, GID: -1}.Remove("demo")
+	if left, _ := os.ReadDir(dir); err != nil || len(left) > 0 {
+		t.Errorf("%v is left: %v", left, err)
 	}
 }
 
