@@ -187,7 +187,7 @@ func (r *Relay) ask(req *http.Request, repository name.Repository) (*http.Respon
 		out.Header[key] = req.Header.Values(key)
 	}
 	answer, err := (&http.Client{Transport: through}).Do(out)
-	if err != nil || answer.StatusCode == http.StatusUnauthorized || answer.StatusCode == http.StatusForbidden {
+	if err != nil || answer.StatusCode >= http.StatusBadRequest { // strangers are also told that there is no such image, or to come later
 		r.mu.Lock()
 		delete(r.known, who) // root may log in before the next try
 		r.mu.Unlock()

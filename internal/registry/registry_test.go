@@ -105,12 +105,43 @@ func TestRelayOfPrivateImage(t *testing.T) {
 	if w := ask("x"); w.Code != http.StatusOK {
 		t.Errorf("with the pod's: %d, %s", w.Code, w.Body)
 	}
-	login := `{"auths": {"` + at + `": {"auth": "` + base64.StdEncoding.EncodeToString([]byte("anna:x")) + `"}}}`
-	if err := os.WriteFile(filepath.Join(dir, "config.json"), []byte(login), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	logIn(t, dir, at, "anna:x")
 	if w := ask(""); w.Code != http.StatusOK {
 		t.Errorf("after docker login: %d, %s", w.Code, w.Body)
+	}
+}
+
+// TestLoginAfterARateLimit is what Docker Hub advises then.
+func TestLoginAfterARateLimit(t *testing.T) {
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
+		switch _, _, login := req.BasicAuth(); {
+		case req.URL.Path == "/v2/":
+			w.Header().Set("WWW-Authenticate", `Basic realm="x"`)
+			w.WriteHeader(http.StatusUnauthorized)
+		case !login:
+			w.WriteHeader(http.StatusTooManyRequests)
+		}
+	}))
+	defer server.Close()
+	at, dir := strings.TrimPrefix(server.URL, "http://"), t.TempDir()
+	t.Setenv("DOCKER_CONFIG", dir)
+	relay := NewRelay((&net.Dialer{}).DialContext)
+	for _, want := range []int{http.StatusTooManyRequests, http.StatusOK} {
+		w := httptest.NewRecorder()
+		relay.ServeHTTP(w, httptest.NewRequest(http.MethodHead, "/v2/a/b/manifests/1?ns="+at, nil))
+		if w.Code != want {
+			t.Errorf("got %d, want %d", w.Code, want)
+		}
+		logIn(t, dir, at, "anna:x")
+	}
+}
+
+// logIn leaves in dir what docker login does.
+func logIn(t *testing.T, dir, registry, credentials string) {
+	t.Helper()
+	login := `{"auths": {"` + registry + `": {"auth": "` + base64.StdEncoding.EncodeToString([]byte(credentials)) + `"}}}`
+	if err := os.WriteFile(filepath.Join(dir, "config.json"), []byte(login), 0o600); err != nil {
+		t.Fatal(err)
 	}
 }
 
@@ -132,10 +163,7 @@ func TestRelayWithAnOldLogin(t *testing.T) {
 	defer server.Close()
 	at, dir := strings.TrimPrefix(server.URL, "http://"), t.TempDir()
 	t.Setenv("DOCKER_CONFIG", dir)
-	login := `{"auths": {"` + at + `": {"auth": "` + base64.StdEncoding.EncodeToString([]byte("anna:old")) + `"}}}`
-	if err := os.WriteFile(filepath.Join(dir, "config.json"), []byte(login), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	logIn(t, dir, at, "anna:old")
 	w := httptest.NewRecorder()
 	NewRelay((&net.Dialer{}).DialContext).ServeHTTP(w, httptest.NewRequest(http.MethodHead, "/v2/a/b/manifests/1?ns="+at, nil))
 	if w.Code != http.StatusOK {
