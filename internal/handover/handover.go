@@ -383,3 +383,12 @@ func (s *Side) Close() error {
 	s.closed, s.stays, s.from = true, false, netip.Addr{}
 	return errors.Join(s.tell(without("netdev")), s.unstay())
 }
+
+// Forget removes what a Side for these addresses has left that was not closed, on a machine where no other follows. It blocks for a moment.
+func Forget(addresses []netip.Addr) error {
+	s := &Side{load: load, unroute: host.RemoveLocalRoute}
+	for _, a := range addresses {
+		s.place.Fronts = append(s.place.Fronts, netip.AddrPortFrom(a, 0))
+	}
+	return s.Close()
+}

@@ -64,6 +64,7 @@ func side(args []string) error {
 		"bar":     func() error { s.Bar(); return nil },
 		"unbar":   func() error { s.Unbar(); return nil },
 		"tick":    func() error { s.Tick(time.Now().Add(time.Second), false); return nil },
+		"forget":  func() error { return Forget([]netip.Addr{place.Fronts[0].Addr(), place.Fronts[1].Addr()}) },
 		"leave":   func() error { s.Leave(); s.Tick(time.Now(), false); return nil },
 	}
 	for in := bufio.NewScanner(os.Stdin); in.Scan(); {
@@ -185,9 +186,25 @@ func TestRealConnectionBegunAsTheAddressGoes(t *testing.T) {
 		if m.served() {
 			m.t.Error("the former holder serves it")
 		}
-		if left := m.former.Run("nft", "list", "tables") + m.former.Run("ip", "route", "show", "table", "all"); strings.Contains(left, table) || strings.Contains(left, "100 ") {
-			m.t.Errorf("it still has\n%s", left)
-		}
+		m.nothingIsLeft()
+	})
+}
+
+func (m move) nothingIsLeft() {
+	m.t.Helper()
+	if left := m.former.Run("nft", "list", "tables") + m.former.Run("ip", "route", "show", "table", "all"); strings.Contains(left, table) || strings.Contains(left, "100 ") {
+		m.t.Errorf("the former holder still has\n%s", left)
+	}
+}
+
+// TestRealForget: a former holder was killed, and the clients of its machine find the heir.
+func TestRealForget(t *testing.T) {
+	inBothFamilies(t, func(m move) {
+		m.say(m.side, "bar", "done")
+		late := m.knock()
+		m.say(m.side, "forget", "done")
+		m.say(late, "hello", "hello")
+		m.nothingIsLeft()
 	})
 }
 

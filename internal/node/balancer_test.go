@@ -408,3 +408,22 @@ func TestNoAddressOutlivesTheComponents(t *testing.T) {
 		}
 	}
 }
+
+// TestNoRouteOutlivesTheComponents: the balancer has handed the virtual IP over, and crashed while it served on by a local route.
+func TestNoRouteOutlivesTheComponents(t *testing.T) {
+	runtime.LockOSThread() // as above
+	spec, err := cluster.New("demo", 3, 0)
+	if err := errors.Join(err, syscall.Unshare(syscall.CLONE_NEWNET)); err != nil {
+		t.Fatal(err)
+	}
+	a := &Agent{options: Options{Log: slog.New(slog.NewTextHandler(t.Output(), nil))}, server: &server{}}
+	a.spec.Store(spec)
+	own := netip.MustParseAddr("198.18.0.11")
+	if err := errors.Join(host.LinkUp("lo"), host.AddAddress("lo", own), host.AddLocalRoute(spec.VIPs()[0], own)); err != nil {
+		t.Fatal(err)
+	}
+	a.dropAddresses()
+	if routes, err := os.ReadFile("/proc/thread-self/net/fib_trie"); err != nil || strings.Contains(string(routes), spec.VIPs()[0].String()) {
+		t.Errorf("the machine has the routes\n%s: %v", routes, err)
+	}
+}

@@ -13,6 +13,7 @@ import (
 
 	"kuorum/internal/cluster"
 	"kuorum/internal/component"
+	"kuorum/internal/handover"
 	"kuorum/internal/host"
 	"kuorum/internal/membership"
 	"kuorum/internal/podnet"
@@ -204,7 +205,11 @@ func await(ctx context.Context, most time.Duration, so func() bool) {
 func (a *Agent) dropAddresses() {
 	spec := a.spec.Load()
 	all := append(spec.Spec.Network.LoadBalancers.Pool(), spec.VIPs()...)
-	if err := host.DropAddresses(all); err != nil {
+	err := host.DropAddresses(all)
+	if a.server != nil && spec.ServersHoldVIP() {
+		err = errors.Join(err, handover.Forget(spec.VIPs()))
+	}
+	if err != nil {
 		a.options.Log.Warn("this machine may answer for addresses of the cluster until it starts again", "error", err)
 	}
 }
