@@ -218,9 +218,9 @@ func (w *Watch) change(ctx context.Context, to string, now time.Time) (cluster.V
 	case c.From == c.To && !first:
 		return c, false
 	case now.Sub(w.lastAt) < handoverCounts && here == (w.last.To == w.Router.Self):
-		c.Reason, c.Peer = "handed over by order", w.last.From.String()
-		if !here {
-			c.Peer = w.last.To.String()
+		c.Reason = "handed over by order"
+		if here { // else it is not known yet who takes it, if anybody does
+			c.Peer = w.last.From.String()
 		}
 	case here:
 		c.Reason = "keepalived has taken it"
@@ -293,6 +293,19 @@ func (w *Watch) yield(orders int) error {
 	defer w.yielding.Unlock()
 	w.leaving += orders
 	return setYield(w.Router.Yield, w.leaving)
+}
+
+// Stops writes down that the address goes, if it is here, and why. It is for when Run has returned and keepalived is about to be stopped.
+func (w *Watch) Stops(ctx context.Context, why string) {
+	err := w.look(ctx)
+	w.mu.Lock()
+	if w.status.State == cluster.VIPActive {
+		w.changes = append(w.changes, cluster.VIPChange{At: time.Now().UTC(), From: cluster.VIPActive, To: cluster.VIPBackup, Reason: why})
+	}
+	w.mu.Unlock()
+	if err := errors.Join(err, w.write()); err != nil {
+		w.Log.Error("why the virtual IP goes is not written down", "error", err)
+	}
 }
 
 // Settle ends what a Watch before this one was doing.

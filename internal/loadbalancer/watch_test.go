@@ -185,9 +185,25 @@ func TestHandoverIsNamed(t *testing.T) {
 	m.Expect(Handover{From: lb2, To: lb1})
 	m.here = true
 	m.Status(t.Context())
-	want := []string{"backup|active|keepalived has taken it|", "active|backup|handed over by order|" + lb2.String(), "backup|active|handed over by order|" + lb2.String()}
+	want := []string{"backup|active|keepalived has taken it|", "active|backup|handed over by order|", "backup|active|handed over by order|" + lb2.String()}
 	if got := m.reasons(); !slices.Equal(got, want) {
 		t.Errorf("written down is %q", got)
+	}
+}
+
+// TestStopIsNamed by a holder alone: nobody looks any more when its keepalived has ended.
+func TestStopIsNamed(t *testing.T) {
+	t.Parallel()
+	for here, want := range map[bool][]string{
+		true:  {"backup|active|keepalived has taken it|", "active|backup|lb1 stops|"},
+		false: {"backup|backup|keepalived waits for it|"},
+	} {
+		m := newMachine(t)
+		m.here = here
+		m.Stops(t.Context(), "lb1 stops")
+		if got := m.reasons(); !slices.Equal(got, want) {
+			t.Errorf("written down is %q, want %q", got, want)
+		}
 	}
 }
 

@@ -391,5 +391,8 @@ func (a *Agent) stopComponents(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Minute)
 	defer cancel()
 	defer a.dropAddresses()
+	if a.vip != nil {
+		a.vip.Stops(ctx, a.machine.Node.Name+" stops")
+	}
 	return errors.Join(a.supervisor.Stop(ctx, "endpoint", "flannel"), a.supervisor.Stop(ctx, "flannel"), a.supervisor.Stop(ctx))
 }
