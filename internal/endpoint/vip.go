@@ -22,9 +22,9 @@ import (
 // address should be elsewhere: another balancer would have to move all clients.
 const darkness = 500 * time.Millisecond
 
-// reunion is how long after a break of its link a router is impaired still. Whoever has the
-// address by then says so several times in it.
-const reunion = time.Second
+// leastReunion is how long after a break of its link a router is impaired still, unless three
+// intervals are longer. Whoever has the address by then says so several times in it.
+const leastReunion = time.Second
 
 // keeper runs the virtual router of this machine.
 type keeper struct {
@@ -222,8 +222,10 @@ func (k *keeper) watch(ln net.Listener) {
 // address is impaired until it has heard that: it would take it back, and end all
 // connections once more.
 func (k *keeper) follow(ctx context.Context, outlook func() (lit bool, r reach)) {
-	// What is away has been so for at least resending when it is known.
-	silence := max(listenInterval, 3*time.Duration(k.config().Interval)-resending)
+	// The others wait for three intervals, of which one may be over as the link breaks. What is away has been so for at least resending
+	// when it is known, and is seen twice.
+	interval := time.Duration(k.config().Interval)
+	silence, reunion := max(3*listenInterval/2, 2*interval-resending), max(leastReunion, 3*interval)
 	seen, together := time.Now(), time.Now() // the last light, or the start; and the last time not apart
 	var alone time.Time                      // for the last time
 	beat(ctx, func() {

@@ -113,6 +113,30 @@ func TestKeeperFollowsTheBalancer(t *testing.T) {
 	})
 }
 
+// TestKeeperWithALongInterval: the others may take the address two intervals after a cut, and say so once in an interval.
+func TestKeeperWithALongInterval(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cfg := testVIP()
+		cfg.Interval = cluster.Duration(5 * time.Second)
+		k, start := newKeeper(cfg, slog.New(slog.DiscardHandler)), time.Now()
+		go k.follow(t.Context(), func() (bool, reach) {
+			return true, map[bool]reach{true: reachFew}[time.Since(start) < 11*time.Second]
+		})
+		for _, step := range []struct {
+			second time.Duration
+			want   bool
+		}{{9, false}, {10, true}, {25, true}, {27, false}} {
+			<-time.After(step.second*time.Second - time.Since(start))
+			synctest.Wait()
+			k.mu.Lock()
+			if k.impaired != step.want {
+				t.Errorf("after %d s impaired is %v", step.second, k.impaired)
+			}
+			k.mu.Unlock()
+		}
+	})
+}
+
 func TestKeeperWithoutRouter(t *testing.T) {
 	k := newKeeper(testVIP(), slog.New(slog.DiscardHandler))
 	for _, request := range []*http.Request{
