@@ -206,6 +206,7 @@ func (a *app) watchLeaders(ctx context.Context, t target) error {
 	defer tick.Stop()
 	var before []lead
 	for told := false; ; { // that nobody answers
+		t = t.now()
 		_, s, err := answers(ctx, t)
 		if ctx.Err() != nil {
 			return nil //nolint:nilerr // ^C ends it well

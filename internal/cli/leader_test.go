@@ -118,6 +118,30 @@ func TestWatchOfNobody(t *testing.T) {
 	}
 }
 
+// TestWatchFollowsTheNodes: on a node it asks those of the newest cluster.yaml, since all that it began with may go.
+func TestWatchFollowsTheNodes(t *testing.T) {
+	a, out, _ := testApp(t, nil)
+	ctx, cancel := context.WithCancel(t.Context())
+	looks := 0
+	of := func(servers int, reports []cluster.NodeReport) (target, error) {
+		spec, err := cluster.New("demo", servers, 0)
+		return target{spec: spec, reports: func(context.Context) ([]cluster.NodeReport, error) {
+			if looks++; looks == 3 {
+				cancel()
+			}
+			return reports, nil
+		}}, err
+	}
+	first, err := of(1, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	first.again = func() (target, error) { return of(3, ledCluster(time.Now()).Nodes) }
+	if err := a.watchLeaders(ctx, first); err != nil || !strings.Contains(out(), "etcd: ") {
+		t.Errorf("it prints %q, and ends with %v", out(), err)
+	}
+}
+
 func TestEtcdHeir(t *testing.T) {
 	for name, tc := range map[string]struct {
 		change func(*advise.Etcd)
@@ -401,5 +425,9 @@ func TestHeirOfTheVirtualIP(t *testing.T) {
 	}
 	if heir, err := vipHeir(spec, s, "lb2", "lb1"); err == nil || !strings.Contains(err.Error(), "no other node") {
 		t.Errorf("%q is to take it, %v", heir, err)
+	}
+	s.Nodes[2].Status.Stopping = true
+	if heir, err := vipHeir(spec, s, "", "lb1"); err == nil || !strings.Contains(err.Error(), "lb3 is being shut down") {
+		t.Errorf("%q is to take it on its way out, %v", heir, err)
 	}
 }

@@ -335,6 +335,8 @@ func vipHeir(spec *cluster.Spec, s cluster.Status, name, holder string) (string,
 		case n.Name == holder:
 		case n.Status == nil || n.Status.VIP == nil || n.Status.VIP.Error != "":
 			why = n.Name + " does not answer"
+		case n.Status.Stopping:
+			why = n.Name + " is being shut down"
 		case n.Status.NoIPv6 && spec.HoldsVIPv6(n.Name) && hasIPv6(holder):
 			why = n.Name + " has no address in spec.network.ipv6.nodes"
 		case n.Status.VIP.Impaired:
