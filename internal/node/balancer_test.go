@@ -26,6 +26,7 @@ import (
 	"kuorum/internal/cluster"
 	"kuorum/internal/component"
 	"kuorum/internal/endpoint"
+	"kuorum/internal/handover"
 	"kuorum/internal/history"
 	"kuorum/internal/host"
 	"kuorum/internal/lease"
@@ -382,12 +383,21 @@ func TestAgentBeginsWithAnOlderFile(t *testing.T) {
 	}
 }
 
-// TestNoAddressOutlivesTheComponents: their holder has crashed, and is not started again, since the node stops.
-func TestNoAddressOutlivesTheComponents(t *testing.T) {
-	runtime.LockOSThread() // for good: its network is another from here on
+// ownNetwork gives the test's goroutine a network of its own, for good.
+func ownNetwork(t *testing.T) {
+	t.Helper()
+	if os.Geteuid() != 0 {
+		t.Skip("it takes root to make a network")
+	}
+	runtime.LockOSThread()
 	if err := syscall.Unshare(syscall.CLONE_NEWNET); err != nil {
 		t.Fatal(err)
 	}
+}
+
+// TestNoAddressOutlivesTheComponents: their holder has crashed, and is not started again, since the node stops.
+func TestNoAddressOutlivesTheComponents(t *testing.T) {
+	ownNetwork(t)
 	for kind, want := range map[string]string{"vip": "[]", "haproxy": "[]", "address": "[198.18.0.254]"} {
 		spec, err := cluster.Parse("test", []byte("apiVersion: kuorum.dev/v1alpha1\nkind: Cluster\nmetadata: {name: demo}\n"+
 			"spec: {endpoint: {type: "+kind+", address: 198.18.0.254}, network: {loadBalancers: {addresses: [198.18.0.200]}}}\n"))
@@ -411,12 +421,12 @@ func TestNoAddressOutlivesTheComponents(t *testing.T) {
 
 // TestNoRouteOutlivesTheComponents: the balancer has handed the virtual IP over, and crashed while it served on by a local route.
 func TestNoRouteOutlivesTheComponents(t *testing.T) {
-	runtime.LockOSThread() // as above
+	ownNetwork(t)
 	spec, err := cluster.New("demo", 3, 0)
-	if err := errors.Join(err, syscall.Unshare(syscall.CLONE_NEWNET)); err != nil {
+	if err != nil {
 		t.Fatal(err)
 	}
-	a := &Agent{options: Options{Log: slog.New(slog.NewTextHandler(t.Output(), nil))}, server: &server{}}
+	a := &Agent{options: Options{Log: slog.New(slog.NewTextHandler(t.Output(), nil))}, server: &server{forgetVIP: handover.Forget}}
 	a.spec.Store(spec)
 	own := netip.MustParseAddr("198.18.0.11")
 	if err := errors.Join(host.LinkUp("lo"), host.AddAddress("lo", own), host.AddLocalRoute(spec.VIPs()[0], own)); err != nil {

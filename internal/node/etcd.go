@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net"
 	"net/http"
+	"net/netip"
 	"path/filepath"
 	"slices"
 	"sync"
@@ -21,6 +22,7 @@ import (
 	"kuorum/internal/ejection"
 	"kuorum/internal/endpoint"
 	"kuorum/internal/etcd"
+	"kuorum/internal/handover"
 	"kuorum/internal/kubeapi"
 	"kuorum/internal/lease"
 	"kuorum/internal/membership"
@@ -75,6 +77,8 @@ type server struct {
 	leases   lease.API // through the balancer: the own API server may be what died
 	service  *apiservice.Keeper
 	outages  *outage.Watch
+	// forgetVIP is handover.Forget; none in tests, which would change their host's network.
+	forgetVIP func([]netip.Addr) error
 
 	spec    *atomic.Pointer[cluster.Spec] // as the agent has it
 	address string                        // the node's own
@@ -85,7 +89,7 @@ type server struct {
 
 // newServer uses the node's own member, if it has one, which stays the agent's.
 func (a *Agent) newServer(m component.Machine) (*server, error) {
-	s := &server{apart: a.member == nil, address: m.Node.Address, spec: &a.spec}
+	s := &server{apart: a.member == nil, address: m.Node.Address, spec: &a.spec, forgetVIP: handover.Forget}
 	var err error
 	if a.member != nil {
 		s.etcd = a.member.etcd

@@ -13,7 +13,6 @@ import (
 
 	"kuorum/internal/cluster"
 	"kuorum/internal/component"
-	"kuorum/internal/handover"
 	"kuorum/internal/host"
 	"kuorum/internal/membership"
 	"kuorum/internal/podnet"
@@ -206,8 +205,8 @@ func (a *Agent) dropAddresses() {
 	spec := a.spec.Load()
 	all := append(spec.Spec.Network.LoadBalancers.Pool(), spec.VIPs()...)
 	err := host.DropAddresses(all)
-	if a.server != nil && spec.ServersHoldVIP() {
-		err = errors.Join(err, handover.Forget(spec.VIPs()))
+	if a.server != nil && a.server.forgetVIP != nil && spec.ServersHoldVIP() {
+		err = errors.Join(err, a.server.forgetVIP(spec.VIPs()))
 	}
 	if err != nil {
 		a.options.Log.Warn("this machine may answer for addresses of the cluster until it starts again", "error", err)
