@@ -48,6 +48,7 @@ type Watch struct {
 
 	yielding sync.Mutex // not mu, which is held while the disk hangs
 	leaving  int        // orders to leave it to others that have not ended
+	taken    bool       // by the heir of the last that has
 
 	mu      sync.Mutex
 	status  cluster.VIPStatus
@@ -194,16 +195,33 @@ func (w *Watch) look(ctx context.Context) error {
 	return nil
 }
 
-// write adds to the book what it lacks.
+// write adds to the book what it lacks. That the address has gone by order waits until it is known whether the heir has taken it.
 func (w *Watch) write() error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for ; w.written < len(w.changes); w.written++ {
-		if err := w.Book.Add(w.changes[w.written]); err != nil {
+		c := &w.changes[w.written]
+		if c.From == cluster.VIPActive && c.Peer != "" {
+			over, taken := w.outcome()
+			if !over {
+				return nil
+			}
+			if !taken {
+				c.Peer = ""
+			}
+		}
+		if err := w.Book.Add(*c); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// outcome is that of the orders to leave the address to others.
+func (w *Watch) outcome() (over, taken bool) {
+	w.yielding.Lock()
+	defer w.yielding.Unlock()
+	return w.leaving == 0, w.taken
 }
 
 // change is the difference between what was and what is.
@@ -218,9 +236,9 @@ func (w *Watch) change(ctx context.Context, to string, now time.Time) (cluster.V
 	case c.From == c.To && !first:
 		return c, false
 	case now.Sub(w.lastAt) < handoverCounts && here == (w.last.To == w.Router.Self):
-		c.Reason = "handed over by order"
-		if here { // else it is not known yet who takes it, if anybody does
-			c.Peer = w.last.From.String()
+		c.Reason, c.Peer = "handed over by order", w.last.From.String()
+		if !here {
+			c.Peer = w.last.To.String() // if that takes it, see write
 		}
 	case here:
 		c.Reason = "keepalived has taken it"
@@ -285,6 +303,9 @@ func (w *Watch) Leave(ctx context.Context, h Handover, until func(context.Contex
 	if err == nil {
 		err = until(ctx)
 	}
+	w.yielding.Lock()
+	w.taken = err == nil
+	w.yielding.Unlock()
 	return errors.Join(err, w.yield(-1))
 }
 

@@ -143,7 +143,7 @@ func TestBalancersHandOver(t *testing.T) {
 		v.agents[name].vip.Status(t.Context())
 	}
 	for name, want := range map[string]history.Change{
-		"lb1": {From: "lb1", Why: "handed over by order"}, "lb3": {From: "lb1", To: "lb3", Why: "handed over by order"},
+		"lb1": {From: "lb1", To: "lb3", Why: "handed over by order"}, "lb3": {From: "lb1", To: "lb3", Why: "handed over by order"},
 	} {
 		var account history.Account
 		if err := v.post(t, "somebody", name, order{history.Path, nil, &account}); err != nil || len(account.Changes) == 0 {
