@@ -240,3 +240,20 @@ func changeOf(c vrrp.Change) cluster.VIPChange {
 	}
 	return change
 }
+
+// Ask reads what a balancer tells at the URL of one of its paths, in JSON. It blocks until that answers, or ctx ends.
+func Ask(ctx context.Context, url string, into any) error {
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
+	if err != nil {
+		return err
+	}
+	resp, err := (&http.Client{}).Do(req)
+	if err != nil {
+		return err
+	}
+	defer resp.Body.Close()
+	if resp.StatusCode != http.StatusOK {
+		return fmt.Errorf("the balancer answers %s", resp.Status)
+	}
+	return json.NewDecoder(resp.Body).Decode(into)
+}

@@ -370,7 +370,7 @@ func newKeeper(options Options, name string, agents *agent.Client, api *kubeapi.
 	return apiservice.New(apiservice.Config{
 		Self: name, API: throughBalancer(api), Log: options.Log,
 		Balancer: func(ctx context.Context, since uint64) (states endpoint.States, err error) {
-			err = askBalancer(ctx, newsSince(endpoint.StatesPath, since), &states)
+			err = endpoint.Ask(ctx, component.EndpointStatus+newsSince(endpoint.StatesPath, since), &states)
 			return states, err
 		},
 		Ask: func(ctx context.Context, n cluster.Node) (view apiservice.View, err error) {

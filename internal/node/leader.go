@@ -2,7 +2,6 @@ package node
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"net"
@@ -242,27 +241,10 @@ func (a *Agent) partFrom(balancer endpoint.Control) http.HandlerFunc {
 	})
 }
 
-// askBalancer asks this machine's balancer how it is.
-func askBalancer(ctx context.Context, path string, into any) error {
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, component.EndpointStatus+path, nil)
-	if err != nil {
-		return err
-	}
-	resp, err := (&http.Client{}).Do(req)
-	if err != nil {
-		return err
-	}
-	defer resp.Body.Close()
-	if resp.StatusCode != http.StatusOK {
-		return fmt.Errorf("the balancer answers %s", resp.Status)
-	}
-	return json.NewDecoder(resp.Body).Decode(into)
-}
-
 // askVIP asks this machine's balancer, which knows all of the virtual IP.
 func askVIP(ctx context.Context, address string) *cluster.VIPStatus {
 	var s cluster.VIPStatus
-	if err := askBalancer(ctx, endpoint.VIPPath, &s); err != nil {
+	if err := endpoint.Ask(ctx, component.EndpointStatus+endpoint.VIPPath, &s); err != nil {
 		return &cluster.VIPStatus{Address: address, Error: err.Error()}
 	}
 	return &s
