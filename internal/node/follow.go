@@ -314,6 +314,7 @@ func (a *Agent) takeTurns(ctx context.Context) {
 				a.options.Log.Error("cannot replace what is outdated", "error", err)
 				continue
 			}
+			a.yieldOutdated(ctx, *a.stale.Load()...)
 			a.makeWay(ctx)
 			return
 		}

@@ -7,6 +7,7 @@ import (
 	"net"
 	"net/http"
 	"net/netip"
+	"slices"
 	"strconv"
 	"sync"
 	"syscall"
@@ -166,18 +167,30 @@ func (a *Agent) restartStandby(r *http.Request, in lease.Order) (nothing, error)
 // yieldLeads hands over what this server leads before it stops in order: the others
 // would notice within seconds only. What fails is left to them.
 func (a *Agent) yieldLeads(ctx context.Context) {
-	if a.server == nil || a.place.astray || !a.joined() || len(a.spec.Load().Servers()) < 2 {
+	if !a.hasHeirs() {
 		return
 	}
 	var api sync.WaitGroup
 	api.Go(func() { a.yieldAPI(ctx) })
-	atOnce(ctx, yieldPatience, a.yieldVIP, a.yieldService, a.yieldLeases)
+	atOnce(ctx, a.yieldVIP, a.yieldService, a.yieldLeases)
 	api.Wait()
 }
 
-// atOnce gives each task all of that time: one that waits for a silent server takes none of another's.
-func atOnce(ctx context.Context, patience time.Duration, tasks ...func(context.Context)) {
-	limited, cancel := context.WithTimeout(ctx, patience)
+// yieldOutdated hands over what those components lead here, before they are replaced. Each starts once more meanwhile.
+func (a *Agent) yieldOutdated(ctx context.Context, components ...string) {
+	if a.hasHeirs() {
+		atOnce(ctx, func(ctx context.Context) { a.yieldLeasesOf(ctx, components, "replaces it") })
+	}
+}
+
+// hasHeirs tells whether this is a server whose work others can take.
+func (a *Agent) hasHeirs() bool {
+	return a.server != nil && !a.place.astray && a.joined() && len(a.spec.Load().Servers()) > 1
+}
+
+// atOnce gives each task all of yieldPatience: one that waits for a silent server takes none of another's.
+func atOnce(ctx context.Context, tasks ...func(context.Context)) {
+	limited, cancel := context.WithTimeout(ctx, yieldPatience)
 	defer cancel()
 	var all sync.WaitGroup
 	for _, task := range tasks {
@@ -188,12 +201,20 @@ func atOnce(ctx context.Context, patience time.Duration, tasks ...func(context.C
 
 // yieldLeases hands over the lead of each program that leads here.
 func (a *Agent) yieldLeases(ctx context.Context) {
+	a.yieldLeasesOf(ctx, []string{cluster.SchedulerName, cluster.ControllerManagerName}, "stops")
+}
+
+// yieldLeasesOf passes over components that elect no leader. What this server does is written down as the reason.
+func (a *Agent) yieldLeasesOf(ctx context.Context, components []string, does string) {
 	var all sync.WaitGroup
 	for program, e := range a.machine.Spec.Elections() {
+		if !slices.Contains(components, program) {
+			continue
+		}
 		all.Go(func() {
 			record, err := lease.Read(ctx, a.server.leases, e)
 			if err == nil && record.Holder() == a.machine.Node.Name {
-				_, err = a.handOver(ctx, lease.Order{Program: program}, "handed over, since "+a.machine.Node.Name+" stops")
+				_, err = a.handOver(ctx, lease.Order{Program: program}, "handed over, since "+a.machine.Node.Name+" "+does)
 			}
 			if err != nil {
 				a.options.Log.Info("a lead is not handed over", "component", program, "reason", err)

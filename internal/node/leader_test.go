@@ -247,8 +247,19 @@ func TestHandOver(t *testing.T) {
 	if e.of() != "cp1_3" {
 		t.Errorf("cp2 is about to stop, and %s leads", e.of())
 	}
+	if err := v.agents["cp2"].supervisor.Wait(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	for _, c := range []struct{ outdated, leads string }{{"etcd", "cp1_3"}, {cluster.SchedulerName, "cp2_4"}} {
+		if v.agents["cp1"].yieldOutdated(t.Context(), c.outdated); e.of() != c.leads {
+			t.Errorf("cp1 is about to replace %s, and %s leads", c.outdated, e.of())
+		}
+	}
 	for name, want := range map[string][]history.Change{
-		"cp1": {{What: "scheduler", From: "cp1", To: "cp2", Why: "handed over by order", By: "cp1"}},
+		"cp1": {
+			{What: "scheduler", From: "cp1", To: "cp2", Why: "handed over by order", By: "cp1"},
+			{What: "scheduler", From: "cp1", To: "cp2", Why: "handed over, since cp1 replaces it", By: "cp1"},
+		},
 		"cp2": {{What: "scheduler", From: "cp2", To: "cp1", Why: "handed over, since cp2 stops", By: "cp2"}},
 	} {
 		if diff := cmp.Diff(want, written(t, v.agents[name])); diff != "" {
@@ -384,7 +395,7 @@ func TestSilentHeirCostsOneLeadOnly(t *testing.T) {
 			case <-ctx.Done():
 			}
 		}
-		atOnce(t.Context(), yieldPatience, silent, slow, silent)
+		atOnce(t.Context(), silent, slow, silent)
 		if took := time.Since(begun); !handedOver || took != yieldPatience {
 			t.Errorf("after %v of %v the slow one has handed over: %v", took, yieldPatience, handedOver)
 		}

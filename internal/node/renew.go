@@ -307,6 +307,7 @@ func (a *Agent) rotate(ctx context.Context, o keyring.Order) error {
 	if err := a.awaitTurn(ctx); err != nil {
 		return err
 	}
+	a.yieldOutdated(ctx, cluster.SchedulerName, cluster.ControllerManagerName)
 	a.rotating.Add(1)
 	err := a.writePhase(ctx, o)
 	if err == nil {

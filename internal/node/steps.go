@@ -360,10 +360,9 @@ func (a *Agent) takeTurn() error {
 // freeAPI has this server's API server lose its clients to others before it is replaced. One that
 // connects as it stops is told to try again until it has ended.
 func (a *Agent) freeAPI(ctx context.Context) {
-	if a.server == nil || a.place.astray || len(a.spec.Load().Servers()) < 2 {
-		return
+	if a.hasHeirs() {
+		a.yieldAPI(context.WithoutCancel(ctx))
 	}
-	a.yieldAPI(context.WithoutCancel(ctx))
 }
 
 // link makes path lead to target. Something else of that name is left alone:

@@ -87,7 +87,7 @@ func (v *village) settle(t *testing.T, n cluster.Node) {
 	}
 	a.spec.Store(v.spec)
 	if n.Role == cluster.RoleServer {
-		a.server = &server{service: apiservice.New(apiservice.Config{Self: n.Name})}
+		a.server = &server{service: apiservice.New(apiservice.Config{Self: n.Name}), leases: &election{}}
 	}
 	if n.Role == cluster.RoleEtcd {
 		a.member = &member{}

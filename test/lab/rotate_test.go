@@ -110,6 +110,11 @@ func TestRotateAuthorities(t *testing.T) {
 	l.rotate(t)
 	end()
 	l.awaitReady(t)
+	for _, what := range []string{"scheduler", "controller-manager"} {
+		if past := l.run(t, "leader", "--history", what); !strings.Contains(past, "replaces it") {
+			t.Errorf("no %s has handed over before it was replaced:\n%s", what, past)
+		}
+	}
 	if now := l.signers(t); !slices.Equal(now, signed) {
 		t.Errorf("after forget %q sign, want %q", now, signed)
 	}
