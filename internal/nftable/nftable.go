@@ -12,6 +12,7 @@ import (
 	"strings"
 
 	"github.com/google/nftables"
+	"github.com/google/nftables/userdata"
 )
 
 // Family says which packets a table sees.
@@ -137,12 +138,22 @@ func (x Transaction) Rules() (n int) {
 
 // Rules counts those of a chain; one that is not there, or whose table is not, has none. See Commit for network.
 func (t Table) Rules(network int, chain string) (int, error) {
+	comments, err := t.Comments(network, chain)
+	return len(comments), err
+}
+
+// Comments has one for each of the Rules, in their order; it is empty where a rule has none.
+func (t Table) Comments(network int, chain string) ([]string, error) {
 	conn := &nftables.Conn{NetNS: network}
 	rules, err := conn.GetRules(t.library(), &nftables.Chain{Name: chain})
 	if err != nil {
-		return 0, fmt.Errorf("cannot read the chain %s of the table %s: %w", chain, t, err)
+		return nil, fmt.Errorf("cannot read the chain %s of the table %s: %w", chain, t, err)
 	}
-	return len(rules), nil
+	comments := make([]string, len(rules))
+	for i, rule := range rules {
+		comments[i], _ = userdata.GetString(rule.UserData, userdata.TypeComment)
+	}
+	return comments, nil
 }
 
 // Uses counts the rules of a table, and on top of that each rule and element of a map that leads to a chain. The kernel

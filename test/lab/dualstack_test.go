@@ -71,6 +71,7 @@ func TestDualStack(t *testing.T) {
 	expect(near, "http://six:8080", "hello from pod") // DNS has an AAAA record, and no other
 
 	t.Run("load balancers", l.balancesBothFamilies)
+	t.Run("hostPorts", l.hostPortsComeBack)
 	t.Run("policies", func(t *testing.T) {
 		policy := fileOf(t, friendsOnly)
 		for name, friend := range map[string]string{"friend": "yes", "stranger": "no"} {
@@ -151,6 +152,35 @@ func (l *lab) balancesBothFamilies(t *testing.T) {
 			})
 		}
 	}
+}
+
+// hostPortsComeBack: those of the worker's pod of balancesBothFamilies, in both families and once each. They go with it.
+func (l *lab) hostPortsComeBack(t *testing.T) {
+	const list = "nft list table ip cni_hostport; nft list table ip6 cni_hostport"
+	rules := l.on(t, "w1", "sh", "-ec", list)
+	for _, damage := range []string{"nft delete table ip cni_hostport; delete table ip6 cni_hostport", "nft flush table ip6 cni_hostport"} {
+		l.on(t, "w1", strings.Fields(damage)...)
+		begun := time.Now()
+		eventually(t, 15*time.Second, func() error {
+			if now := l.tryOn(t, "w1", "sh", "-ec", list); now.out != rules {
+				return fmt.Errorf("after %q the rules are\n%s%s\nand were\n%s", damage, now.out, now.talk, rules)
+			}
+			return nil
+		})
+		t.Logf("whole again after %v", time.Since(begun).Round(time.Second/10))
+		for _, url := range []string{"http://198.18.0.101:81", "http://[2001:2::c612:65]:81"} {
+			if got := l.on(t, "cp1", "curl", "-sS", "--max-time", "5", url); !strings.HasPrefix(got, "hello from pod") {
+				t.Errorf("after %q, %s says %q", damage, url, got)
+			}
+		}
+	}
+	l.kubectl(t, "delete", "--namespace=kube-system", "pod/port-w1", "--timeout=60s")
+	eventually(t, 15*time.Second, func() error {
+		if now := l.on(t, "w1", "sh", "-ec", list); strings.Contains(now, "dport 81") {
+			return fmt.Errorf("the pod has ended, and the rules are\n%s", now)
+		}
+		return nil
+	})
 }
 
 // helloOn is a pod of the application on a node, and its second address.

@@ -1,0 +1,116 @@
+// Package hostport brings the rules of pods' hostPorts back when somebody has removed them. Upstream's CNI plugin portmap
+// writes them once, as a pod starts; it is called again, as the container runtime has called it then (ADR 0075).
+package hostport
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"slices"
+	"time"
+
+	"kuorum/internal/nftable"
+	"kuorum/internal/pause"
+)
+
+const (
+	lookEvery = 5 * time.Second
+	// ending is longer than a pod that ends is in the cache without its rules, as a rule.
+	ending = time.Second
+)
+
+// Keeper looks after the pods of one machine.
+type Keeper struct {
+	cache string
+	log   *slog.Logger
+	// owners has the ID of its pod for each rule of that family.
+	owners func(nftable.Family) ([]string, error)
+	call   func(ctx context.Context, command string, p pod) error
+
+	restored map[string]pod // by ID, until they have left the cache
+	failed   string         // as it was logged
+}
+
+// New is the Keeper that calls the program at portmap. It touches nothing.
+func New(portmap string, log *slog.Logger) *Keeper {
+	return &Keeper{cache: cache, log: log, owners: owners, call: plugin(portmap).call, restored: map[string]pod{}}
+}
+
+// Run looks at once and every few seconds until ctx ends. What fails is logged, and tried again.
+func (k *Keeper) Run(ctx context.Context) {
+	for more := true; more; more = pause.For(ctx, lookEvery) {
+		switch err := k.look(ctx); {
+		case err == nil:
+			k.failed = ""
+		case err.Error() != k.failed && ctx.Err() == nil:
+			k.failed = err.Error()
+			k.log.Warn("pods may not be reached at their hostPorts, will try again", "reason", err)
+		}
+	}
+}
+
+func (k *Keeper) look(ctx context.Context) error {
+	pods := cached(k.cache)
+	swept := k.sweep(ctx, pods)
+	lost, err := k.lacking(pods)
+	if err != nil || len(lost) == 0 || !pause.For(ctx, ending) {
+		return errors.Join(swept, err)
+	}
+	lost, err = k.lacking(slices.DeleteFunc(cached(k.cache), func(p pod) bool { return !p.among(lost) }))
+	errs := []error{swept, err}
+	for _, p := range lost {
+		errs = append(errs, k.restore(ctx, p))
+	}
+	return errors.Join(errs...)
+}
+
+// lacking are those of the pods that have fewer rules than they should. Without pods the kernel is not asked.
+func (k *Keeper) lacking(pods []pod) (lost []pod, err error) {
+	if len(pods) == 0 {
+		return nil, nil
+	}
+	has := map[nftable.Family]map[string]int{nftable.IP: {}, nftable.IP6: {}}
+	for family, rules := range has {
+		ids, err := k.owners(family)
+		if err != nil {
+			return nil, err
+		}
+		for _, id := range ids {
+			rules[id]++
+		}
+	}
+	for _, p := range pods {
+		if has[nftable.IP][p.ID] < p.rules(nftable.IP) || has[nftable.IP6][p.ID] < p.rules(nftable.IP6) {
+			lost = append(lost, p)
+		}
+	}
+	return lost, nil
+}
+
+// restore first removes what is left of the pod's rules: portmap would add them a second time.
+func (k *Keeper) restore(ctx context.Context, p pod) error {
+	k.restored[p.ID] = p
+	if err := k.call(ctx, "DEL", p); err != nil {
+		return err
+	}
+	if err := k.call(ctx, "ADD", p); err != nil {
+		return err
+	}
+	k.log.Warn("somebody had removed the rules of a pod's hostPorts, which are back", "sandbox", p.ID)
+	return nil
+}
+
+// sweep removes the rules of restored pods that have ended. The runtime may have done so just before they came back, and they
+// would hide those of the next pod with that port.
+func (k *Keeper) sweep(ctx context.Context, living []pod) error {
+	for id, p := range k.restored {
+		if p.among(living) {
+			continue
+		}
+		if err := k.call(ctx, "DEL", p); err != nil {
+			return err
+		}
+		delete(k.restored, id)
+	}
+	return nil
+}
