@@ -43,8 +43,8 @@ func (a *app) leaderCommand() *cobra.Command {
 holder of a lease, which it renews every 2 s by default. One server holds the virtual IP. The agents tell, so this is true also when
 the API is gone.
 
-Since when a member leads etcd is not known. The term is etcd's own, how often the lease has changed hands, or how often a
-server took or gave up the virtual IP.
+Since when a member leads etcd is when an agent first saw it lead; they look every 2 s, but not at an etcd that somebody else runs.
+The term is etcd's own, how often the lease has changed hands, or how often a server took or gave up the virtual IP.
 
 --history tells who led before, when that changed and why, as far as anybody knows: each server and etcd node remembers the last
 1000 changes that it has seen itself, and those of one that does not answer are missing. Only the virtual IP's, or only etcd's:
@@ -117,7 +117,7 @@ func answers(ctx context.Context, t target) (target, cluster.Status, error) {
 // leads lists who leads what, always in the same order. Whatever else comes to be
 // led gets its line here, and its verb in moveLead.
 func leads(s cluster.Status) []lead {
-	list := []lead{{What: leadEtcd, Leader: s.Leader, Term: raftTerm(s)}}
+	list := []lead{etcdLead(s)}
 	for _, program := range []string{cluster.SchedulerName, cluster.ControllerManagerName} {
 		list = append(list, leaseLead(s, program))
 	}
@@ -138,6 +138,20 @@ func vipLead(s cluster.Status) (lead, bool) {
 		}
 	}
 	return l, there
+}
+
+// etcdLead has lasted since the first agent saw it: one that was away then, or has joined since, saw it later.
+func etcdLead(s cluster.Status) lead {
+	l := lead{What: leadEtcd, Leader: s.Leader, Term: raftTerm(s)}
+	for _, n := range s.Nodes {
+		for _, e := range membersSeen(n) {
+			seen := e.Elected.Add(-time.Duration(n.ClockOffset)).Truncate(time.Millisecond)
+			if l.Leader != "" && e.Term == l.Term && !e.Elected.IsZero() && (l.Since.IsZero() || seen.Before(l.Since)) {
+				l.Since = seen
+			}
+		}
+	}
+	return l
 }
 
 // raftTerm is the newest that a member tells.
@@ -183,7 +197,7 @@ func writeLeads(w io.Writer, list []lead, now time.Time) {
 		if !l.Since.IsZero() {
 			since = fmt.Sprintf("%s (%s)", l.Since.UTC().Format(time.DateTime), lifeText(max(0, now.Sub(l.Since))))
 		}
-		if !l.Since.IsZero() && l.LeaseLeft <= 0 && l.What != lease.VIP {
+		if !l.Since.IsZero() && l.LeaseLeft <= 0 && l.What != lease.VIP && l.What != leadEtcd {
 			left = "none"
 		} else if l.LeaseLeft > 0 {
 			left = time.Duration(l.LeaseLeft).Round(100 * time.Millisecond).String()

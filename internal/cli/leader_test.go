@@ -29,10 +29,12 @@ func ledCluster(now time.Time) cluster.Status {
 	s := cluster.Status{Time: now, Leader: "cp2"}
 	for _, name := range []string{"cp1", "cp2", "cp3"} {
 		s.Nodes = append(s.Nodes, cluster.NodeReport{Name: name, Status: &cluster.NodeStatus{
-			Etcd: &cluster.EtcdStatus{Term: 4}, Components: []cluster.ComponentStatus{{Name: cluster.SchedulerName, Phase: "ready"}},
+			Etcd: &cluster.EtcdStatus{}, Components: []cluster.ComponentStatus{{Name: cluster.SchedulerName, Phase: "ready"}},
 		}})
 	}
-	s.Nodes[1].Status.Etcd.Term = 5
+	*s.Nodes[0].Status.Etcd = cluster.EtcdStatus{Term: 4, Elected: now.Add(-time.Hour)}
+	*s.Nodes[1].Status.Etcd = cluster.EtcdStatus{Term: 5, Elected: now.Add(-61 * time.Second)}
+	*s.Nodes[2].Status.Etcd = cluster.EtcdStatus{Term: 5, Elected: now.Add(-60 * time.Second)}
 	s.Nodes[2].ClockOffset = cluster.Duration(2 * time.Second)
 	s.Leaders = []cluster.LeaseStatus{
 		{Name: cluster.ControllerManagerName, Transitions: 3},
@@ -44,7 +46,7 @@ func ledCluster(now time.Time) cluster.Status {
 func TestLeads(t *testing.T) {
 	now := time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
 	want := []lead{
-		{What: "etcd", Leader: "cp2", Term: 5},
+		{What: "etcd", Leader: "cp2", Since: now.Add(-62 * time.Second), Term: 5},
 		{What: "scheduler", Leader: "cp3", Since: now.Add(-90 * time.Second), Term: 7, LeaseLeft: cluster.Duration(13 * time.Second)},
 		{What: "controller-manager", Term: 3},
 	}
@@ -59,8 +61,8 @@ func TestLeads(t *testing.T) {
 	got[1].LeaseLeft = -1
 	for i, text := range []string{
 		"etcd nobody - 0 -;scheduler nobody - 0 -;controller-manager nobody - 0 -",
-		"etcd cp2 - 5 -;scheduler cp3 2026-01-02 03:02:35 (1m30s) 7 none;controller-manager nobody - 3 -",
-		"etcd cp2 - 5 -;scheduler cp3 2026-01-02 03:02:35 (1m30s) 7 13s;controller-manager nobody - 3 -",
+		"etcd cp2 2026-01-02 03:03:03 (1m2s) 5 -;scheduler cp3 2026-01-02 03:02:35 (1m30s) 7 none;controller-manager nobody - 3 -",
+		"etcd cp2 2026-01-02 03:03:03 (1m2s) 5 -;scheduler cp3 2026-01-02 03:02:35 (1m30s) 7 13s;controller-manager nobody - 3 -",
 	} {
 		var out bytes.Buffer
 		w := tabwriter.NewWriter(&out, 0, 8, 1, ' ', 0)

@@ -77,6 +77,8 @@ type EtcdStatus struct {
 	Leader  string `json:"leader,omitempty"` // ID; empty: it knows of none
 	Version string `json:"version"`
 	Term    uint64 `json:"term"`
+	// Elected is when the agent first saw a leader in that term, by its own clock; zero: it has not yet.
+	Elected time.Time `json:"elected,omitzero"`
 	// RaftIndex is the last entry it has, AppliedIndex the last that it has
 	// applied to its database.
 	RaftIndex    uint64       `json:"raftIndex"`

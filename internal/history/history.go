@@ -167,6 +167,19 @@ func (b *Book) read() error {
 	return nil
 }
 
+// Since is when that term began, if it is the last that was seen; else zero. It does not block, so it is zero as well while
+// the book is being written.
+func (b *Book) Since(what string, term uint64) time.Time {
+	if !b.mu.TryLock() {
+		return time.Time{}
+	}
+	defer b.mu.Unlock()
+	if last := b.last[what]; last.Term == term {
+		return last.At
+	}
+	return time.Time{}
+}
+
 // Account is all that the node has seen, the changes of the virtual IP too.
 // Servers' addresses are told by their names, as name has them; one that it does not
 // have is told as an address.

@@ -163,3 +163,21 @@ func TestCorrect(t *testing.T) {
 		}
 	}
 }
+
+// TestSince: a term begins when it is first seen, also for the next agent.
+func TestSince(t *testing.T) {
+	dir := t.TempDir()
+	must(t, bookIn(dir).See(Sight{What: Etcd, Holder: "cp2", Term: 3, Since: at(1)}, ""))
+	b := bookIn(dir)
+	must(t, b.See(Sight{What: Etcd, Holder: "cp2", Term: 3, Since: at(9)}, ""))
+	for term, want := range map[uint64]time.Time{2: {}, 3: at(1), 4: {}} {
+		if got := b.Since(Etcd, term); !got.Equal(want) {
+			t.Errorf("term %d began at %v, want %v", term, got, want)
+		}
+	}
+	b.mu.Lock() // as while the disk hangs
+	defer b.mu.Unlock()
+	if got := b.Since(Etcd, 3); !got.IsZero() {
+		t.Errorf("a book that is being written tells %v", got)
+	}
+}

@@ -47,6 +47,7 @@ func etcdNode(t *testing.T) *routes {
 	r.agent = &Agent{
 		options: Options{Log: slog.New(slog.DiscardHandler)}, machine: component.Machine{Spec: spec, Node: e1}, member: &member{}, etc: t.TempDir(),
 		agents: agent.NewClient(config, nobody), removed: make(chan struct{}), complete: make(chan struct{}), reread: make(chan struct{}, 1),
+		book: testBook(t, e1.Name),
 	}
 	r.agent.spec.Store(spec)
 	close(r.agent.complete)

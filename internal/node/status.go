@@ -61,7 +61,10 @@ func (a *Agent) Status(ctx context.Context) cluster.NodeStatus {
 	var states []supervise.State
 	all.Go(func() { states = a.supervisor.Probe(ctx) })
 	if a.member != nil {
-		all.Go(func() { s.Etcd = a.member.status(ctx) })
+		all.Go(func() {
+			s.Etcd = a.member.status(ctx)
+			s.Etcd.Elected = a.book.Since(history.Etcd, s.Etcd.Term)
+		})
 	}
 	if a.server != nil {
 		all.Go(func() { s.Leaders = a.server.leaders(ctx, a.machine.Spec.Elections()) })

@@ -36,6 +36,7 @@ var programs = []string{"kube-scheduler", "kube-controller-manager"}
 type lead struct {
 	What, Leader string
 	Term         int
+	Since        time.Time
 }
 
 func (l *lab) leads(t *testing.T) map[string]lead {
@@ -358,6 +359,12 @@ func TestLeaderMove(t *testing.T) {
 				why = fmt.Sprintf("elected in term %d", now.Term)
 			}
 			l.awaitChange(t, what, change{From: before.Leader, Why: why}) // perhaps by way of a third
+			eventually(t, 10*time.Second, func() error {
+				if since := l.leads(t)[what].Since; since.Before(began) || since.After(time.Now()) {
+					return fmt.Errorf("it was moved at %v, and leads since %v", began, since)
+				}
+				return nil
+			})
 			if r := try(t, "-c", l.name, "leader", "move", what, to); r.code != 0 || !strings.Contains(r.talk, "already") {
 				t.Errorf("once more: exit code %d: %s", r.code, r.talk)
 			}
