@@ -160,6 +160,15 @@ func TestPodsServicesAndDNS(t *testing.T) {
 	})
 	askKubeDNS(t, l)
 	comeAndGo(t, l)
+	l.podsHaveMTU(t, 1500-50) // what VXLAN adds
+}
+
+// podsHaveMTU looks at this end of the links of cp1's pods.
+func (l *lab) podsHaveMTU(t *testing.T, want int) {
+	t.Helper()
+	if got := l.on(t, "cp1", "sh", "-c", `ip -o link show type veth | grep -o 'veth[^ ]*: <[^ ]*> mtu [0-9]*' | cut -d' ' -f4 | sort -u`); got != fmt.Sprintln(want) {
+		t.Errorf("pods have an MTU of %q, want %d", got, want)
+	}
 }
 
 // comeAndGo: a Service is known at once, also to who has asked before; a new pod starts where somebody has left another

@@ -69,6 +69,7 @@ func TestWireGuard(t *testing.T) {
 	}
 	l.on(t, "cp1", "sh", "-c", "printf '%s' \"$1\" | nft -f -", "sh", plain)
 	reach(t)
+	l.podsHaveMTU(t, 1500-80) // what WireGuard adds
 	t.Run("false leases", func(t *testing.T) {
 		flannel := l.pids(t, "cp1")["flannel"]
 		key := l.kubectl(t, "get", "node", "w1", "-o", `jsonpath={.metadata.annotations.flannel\.alpha\.coreos\.com/backend-data}`)
