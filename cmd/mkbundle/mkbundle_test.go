@@ -14,11 +14,13 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/google/go-cmp/cmp"
 
 	"kuorum/internal/bundle"
 	"kuorum/internal/component"
+	"kuorum/internal/pause"
 )
 
 func TestRecipeStamps(t *testing.T) {
@@ -338,5 +340,58 @@ func TestOtherProcessors(t *testing.T) {
 	t.Setenv("GOAMD64", "v1")
 	if testWorkshop(t).goes == before {
 		t.Errorf("both builds have the key %q", before)
+	}
+}
+
+// TestSourceOf: a part is built again for its pins and our own lines, and for nothing else.
+func TestSourceOf(t *testing.T) {
+	root := t.TempDir()
+	counts := map[string]bool{
+		"etcd/go.mod": true, "etcd/go.sum": true, "etcd/main.go": true, "etcd/tool/main.go": true, "heap/heap.go": true,
+		"etcd/README.md": false, "etcd/other/main.go": false, "runc/go.mod": false,
+	}
+	for file := range counts {
+		if err := os.MkdirAll(filepath.Dir(filepath.Join(root, file)), 0o755); err != nil {
+			t.Fatal(err)
+		}
+		write(t, filepath.Join(root, file), "before")
+	}
+	source := func() string {
+		sum, err := sourceOf(filepath.Join(root, "etcd"), "./tool")
+		if err != nil {
+			t.Fatal(err)
+		}
+		return sum
+	}
+	for file, want := range counts {
+		before := source()
+		if write(t, filepath.Join(root, file), "after"); (source() != before) != want {
+			t.Errorf("a change of %s should count: %t", file, want)
+		}
+	}
+}
+
+// TestInterruptedBuild: the compiler is told as by ^C, and the next build clears away what it has left.
+func TestInterruptedBuild(t *testing.T) {
+	w := testWorkshop(t)
+	half := filepath.Join(w.work, "tool")
+	ctx, cancel := context.WithCancel(t.Context())
+	go func() {
+		defer cancel()
+		for pause.For(ctx, 10*time.Millisecond) {
+			if _, err := os.Stat(half); err == nil {
+				return
+			}
+		}
+	}()
+	_, err := output(ctx, ".", "sh", "-c", `trap 'echo interrupted; exit 1' INT; echo half >"$0"; while :; do sleep 0.01; done`, half)
+	if err == nil || !strings.HasSuffix(err.Error(), "\ninterrupted") {
+		t.Errorf("the error is %v", err)
+	}
+	if _, err := openWorkshop(t.Context(), w.out); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := os.Stat(half); !errors.Is(err, fs.ErrNotExist) {
+		t.Errorf("half a part is left: %v", err)
 	}
 }
