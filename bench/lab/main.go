@@ -2,8 +2,8 @@
 // left in bin: how long `kuorum up` takes, step by step, also after a power cut, what an idle lab uses,
 // how long a server takes to join or be replaced, how long `kuorum status`
 // takes, how much its etcd writes beside a bare one, how soon pods start, how much they
-// send each other, what it takes for a failure on a busy machine, how soon a node works again after a long one, and what
-// the clients of a Service or of the API see when a node goes. It prints the rows of docs/benchmarks.md.
+// send each other, what it takes for a failure on a busy machine, how soon a node works again after a long one, what
+// the clients of a Service or of the API see when a node goes, and how soon a leader of Kubernetes is followed. It prints the rows of docs/benchmarks.md.
 //
 //	go run ./bench/lab up   [-n 5] [-servers 3]
 //	go run ./bench/lab cold [-n 5] [-servers 3]
@@ -17,6 +17,7 @@
 //	go run ./bench/lab outage [-n 5] [-for 60s] [-faults worker-cut,worker-freeze,server-cut,server-freeze,no-quorum]
 //	go run ./bench/lab service [-n 5] [-faults reboot,power,remove,remove-dead] [-lifecycle 'gracePeriod: 20s, toleration: 30s'] [-network 'connectTimeout: 2m']
 //	go run ./bench/lab etcd-node [-n 5] [-for 60s] [-faults power,freeze,parted,reboot]
+//	go run ./bench/lab leader [-n 5] [-faults move,crash,power]
 package main
 
 import (
@@ -66,7 +67,7 @@ func main() {
 
 func run(args []string) error {
 	if len(args) == 0 {
-		return fmt.Errorf("usage: up, cold, idle, change, status, write, pods, overlay, calm, outage, service or etcd-node")
+		return fmt.Errorf("usage: up, cold, idle, change, status, write, pods, overlay, calm, outage, service, etcd-node or leader")
 	}
 	switch args[0] { // measurements call this program so, also on machines of the lab
 	case "load":
@@ -103,34 +104,26 @@ func measure(args []string) error {
 	if err != nil {
 		return err
 	}
-	defer func() { _ = b.remove() }()
-	switch args[0] {
-	case "up":
-		return b.up(*n, b.remove)
-	case "cold":
-		return b.cold(*n)
-	case "idle":
-		return b.idle(*settle, *length)
-	case "change":
-		return b.change(*n)
-	case "status":
-		return b.status(*n)
-	case "write":
-		return b.write(*n, *length)
-	case "pods":
-		return b.pods(crowd{n: *n, rate: *rate, hostNetwork: *hostNetwork}, *length)
-	case "overlay":
-		return b.overlay(*n, *length)
-	case "calm":
-		return b.calm(*length)
-	case "outage":
-		return b.outage(*faults, *n, *length)
-	case "service":
-		return b.service(*faults, *n, *lifecycle, *network)
-	case "etcd-node":
-		return b.etcdNode(*faults, *n, *length)
+	measurement, ok := map[string]func() error{
+		"up":        func() error { return b.up(*n, b.remove) },
+		"cold":      func() error { return b.cold(*n) },
+		"idle":      func() error { return b.idle(*settle, *length) },
+		"change":    func() error { return b.change(*n) },
+		"status":    func() error { return b.status(*n) },
+		"write":     func() error { return b.write(*n, *length) },
+		"pods":      func() error { return b.pods(crowd{n: *n, rate: *rate, hostNetwork: *hostNetwork}, *length) },
+		"overlay":   func() error { return b.overlay(*n, *length) },
+		"calm":      func() error { return b.calm(*length) },
+		"outage":    func() error { return b.outage(*faults, *n, *length) },
+		"service":   func() error { return b.service(*faults, *n, *lifecycle, *network) },
+		"etcd-node": func() error { return b.etcdNode(*faults, *n, *length) },
+		"leader":    func() error { return b.leader(*faults, *n) },
+	}[args[0]]
+	if !ok {
+		return fmt.Errorf("unknown measurement %q", args[0])
 	}
-	return fmt.Errorf("unknown measurement %q", args[0])
+	defer func() { _ = b.remove() }()
+	return measurement()
 }
 
 func (b bench) kuorum(args ...string) (string, error) {
