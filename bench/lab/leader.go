@@ -17,8 +17,9 @@ import (
 func leaderLosses() []loss {
 	return []loss{
 		{name: "move", goes: "leader move PROGRAM"},
-		{name: "crash", goes: "fault kill NODE/kube-PROGRAM"},
-		{name: "power", goes: "fault kill NODE"},
+		{name: "crash", goes: "fault kill NODE/kube-PROGRAM", back: "leader move PROGRAM"}, // so that the next to die has not done so before
+		{name: "crash-loop", goes: "fault kill NODE/kube-PROGRAM"},
+		{name: "power", goes: "fault kill NODE", back: "lab start NODE"},
 	}
 }
 
@@ -67,15 +68,16 @@ func (b bench) loseLeader(l loss, program string, e cluster.LeaderElection) (tim
 	if err != nil {
 		return 0, err
 	}
+	fill := strings.NewReplacer("NODE", before.Holder(), "PROGRAM", strings.TrimPrefix(program, "kube-")).Replace
 	begun := time.Now()
-	if err := b.order(strings.NewReplacer("NODE", before.Holder(), "PROGRAM", strings.TrimPrefix(program, "kube-")).Replace(l.goes)); err != nil {
+	if err := b.order(fill(l.goes)); err != nil {
 		return 0, err
 	}
 	after, err := nextLeader(ctx, api, e, before.Identity)
-	if err != nil {
-		return 0, err
+	if err == nil && l.back != "" {
+		err = until(ctx, func(context.Context) error { return b.order(fill(l.back)) }) // a move is refused while no other is ready
 	}
-	return after.Acquired.Sub(begun), b.order("lab start " + before.Holder())
+	return after.Acquired.Sub(begun), err
 }
 
 // nextLeader waits for another process than that to hold the lease.
