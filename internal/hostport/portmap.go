@@ -21,6 +21,9 @@ import (
 // all plugins have added the pod, and removed when all have deleted it.
 const cache = "/var/lib/cni/results/kuorum-*"
 
+// Table is the name of portmap's own in nftables, in each family.
+const Table = "cni_hostport"
+
 // pod is such a file, of the kind cniCacheV1.
 type pod struct {
 	ID           string `json:"containerId"` // of its sandbox
@@ -84,7 +87,7 @@ func (p pod) rules(f nftable.Family) (n int) {
 
 // owners are read from the rules: portmap has the ID as their comment.
 func owners(f nftable.Family) ([]string, error) {
-	return nftable.Table{Family: f, Name: "cni_hostport"}.Comments(0, "hostports")
+	return nftable.Table{Family: f, Name: Table}.Comments(0, "hostports")
 }
 
 // request is what a runtime makes of the list for one plugin (CNI specification 1.0, section 3).

@@ -14,6 +14,7 @@ import (
 
 	"kuorum/internal/cluster"
 	"kuorum/internal/host"
+	"kuorum/internal/hostport"
 	"kuorum/internal/nftable"
 )
 
@@ -62,7 +63,7 @@ func Forget(ctx context.Context) error {
 
 // removal is the script that removes a node's tables out of a list.
 func removal(list []nftable.Table) string {
-	tables := []nftable.Table{{Family: nftable.IP, Name: "cni_hostport"}, {Family: nftable.IP6, Name: "cni_hostport"}}
+	tables := []nftable.Table{{Family: nftable.IP, Name: hostport.Table}, {Family: nftable.IP6, Name: hostport.Table}}
 	for _, chains := range writers() {
 		for _, c := range chains {
 			tables = append(tables, c.table)
