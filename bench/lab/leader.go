@@ -13,11 +13,14 @@ import (
 	"kuorum/internal/lease"
 )
 
+// steady is longer than a process must run for its supervisor to forget that it has died before.
+const steady = 31 * time.Second
+
 // In these NODE is the server that leads, and PROGRAM is without its "kube-".
 func leaderLosses() []loss {
 	return []loss{
 		{name: "move", goes: "leader move PROGRAM"},
-		{name: "crash", goes: "fault kill NODE/kube-PROGRAM", back: "leader move PROGRAM"}, // so that the next to die has not done so before
+		{name: "crash", goes: "fault kill NODE/kube-PROGRAM"},
 		{name: "crash-loop", goes: "fault kill NODE/kube-PROGRAM"},
 		{name: "power", goes: "fault kill NODE", back: "lab start NODE"},
 	}
@@ -39,6 +42,9 @@ func (b bench) leader(names string, n int) error {
 	figures := map[string][]float64{}
 	for _, l := range chosen {
 		for range n {
+			if l.name == "crash" {
+				<-time.After(steady)
+			}
 			for program, e := range spec.Elections() {
 				took, err := b.loseLeader(l, program, e)
 				if err != nil {
@@ -75,7 +81,7 @@ func (b bench) loseLeader(l loss, program string, e cluster.LeaderElection) (tim
 	}
 	after, err := nextLeader(ctx, api, e, before.Identity)
 	if err == nil && l.back != "" {
-		err = until(ctx, func(context.Context) error { return b.order(fill(l.back)) }) // a move is refused while no other is ready
+		err = b.order(fill(l.back))
 	}
 	return after.Acquired.Sub(begun), err
 }
