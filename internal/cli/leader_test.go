@@ -200,7 +200,7 @@ func TestProgramSteps(t *testing.T) {
 		agents:  func() (*agent.Client, error) { return nil, asked },
 	}}
 	run := func(to string) (names []string, err error) {
-		for _, s := range w.programSteps(lease.Order{Program: cluster.SchedulerName, To: to}, "cp3") {
+		for _, s := range w.programSteps(lease.Order{Program: cluster.SchedulerName, To: to}, "cp3", to) {
 			names = append(names, s.Name)
 			if err == nil {
 				err = s.Do(t.Context())
@@ -312,6 +312,7 @@ func TestHandOn(t *testing.T) {
 	for _, n := range spec.Servers() {
 		name[n.Address] = n.Name
 	}
+	isCp1 := func(node string) bool { return node == "cp1" }
 	for what, tc := range map[string]struct {
 		leader string
 		moved  map[string]string // who leads after each was asked
@@ -356,7 +357,7 @@ func TestHandOn(t *testing.T) {
 				asked = append(asked, name[address])
 				return lease.Moved{Leader: tc.moved[name[address]]}, tc.fails
 			})}}
-			err := w.handOn(t.Context(), lease.Order{Program: cluster.SchedulerName, To: "cp1"}, tc.leader)
+			err := w.handOn(t.Context(), lease.Order{Program: cluster.SchedulerName, To: "cp1"}, tc.leader, isCp1)
 			if exitOf(err) != tc.code || err != nil && !strings.Contains(err.Error(), tc.says) {
 				t.Errorf("got %v with exit code %d, want %q and %d", err, exitOf(err), tc.says, tc.code)
 			}
@@ -368,9 +369,46 @@ func TestHandOn(t *testing.T) {
 	w := &etcdWork{target: target{spec: spec, agents: func() (*agent.Client, error) {
 		return agent.NewClient(&tls.Config{MinVersion: tls.VersionTLS12}, func(context.Context, string) (net.Conn, error) { return nil, syscall.ECONNREFUSED }), nil
 	}}}
-	err = w.handOn(t.Context(), lease.Order{Program: cluster.SchedulerName, To: "cp1"}, "cp3")
+	err = w.handOn(t.Context(), lease.Order{Program: cluster.SchedulerName, To: "cp1"}, "cp3", isCp1)
 	if exitOf(err) != cluster.ExitNoQuorum || !strings.Contains(err.Error(), "its agent does not run") {
 		t.Errorf("an agent that does not run: %v", err)
+	}
+}
+
+// TestThirdTakesTheLead: it keeps it if no node was named. Else it hands on, once the former leader has had its first look at the lease.
+func TestThirdTakesTheLead(t *testing.T) {
+	spec, err := cluster.New("demo", 3, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for named, want := range map[string]int{"": 1, "cp1": 2} {
+		orders, starting := 0, 0 // for how many more looks cp3's does
+		reports := func(context.Context) ([]cluster.NodeReport, error) {
+			nodes := ledCluster(time.Now()).Nodes
+			if starting > 0 {
+				starting--
+				nodes[2].Status.Components[0].Phase = "starting"
+			}
+			return nodes, nil
+		}
+		w := &etcdWork{target: target{spec: spec, reports: reports, agents: agentsOf(t, func(string, lease.Order) (any, error) {
+			if orders++; orders == 1 {
+				starting = 2
+				return lease.Moved{Leader: "cp2"}, nil
+			}
+			if starting > 0 {
+				t.Error("the lease is given up again while the former leader starts")
+			}
+			return lease.Moved{Leader: "cp1"}, nil
+		})}}
+		for _, s := range w.programSteps(lease.Order{Program: cluster.SchedulerName, To: named}, "cp3", "cp1") {
+			if err := s.Do(t.Context()); err != nil {
+				t.Fatalf("to %q: %s: %v", named, s.Name, err)
+			}
+		}
+		if orders != want {
+			t.Errorf("to %q: the lead was given up %d times, want %d", named, orders, want)
+		}
 	}
 }
 

@@ -32,8 +32,8 @@ func (a *app) leaderMove() *cobra.Command {
 		Short: "Hand a lead over to another node that is ready",
 		Long: `Etcd's leader hands over to another voter, in milliseconds. Of the other two, the program that is at work ends and so gives
 its lease up; the one on NODE starts again, which makes it look at the lease at once, and is at work within about a
-second; the first waits for that, up to 5 s. Should a third server be quicker, the lead is handed on from there. The
-virtual IP goes over within its interval. Connections to it go on for a minute at most; with HAProxy they end.
+second; the first waits for that, up to 5 s. Should a third server be quicker than NODE, the lead is handed on from there.
+The virtual IP goes over within its interval. Connections to it go on for a minute at most; with HAProxy they end.
 
 It is refused (exit code 5) for a node that is not ready. Nothing is lost by it, also if it fails: then whoever led leads
 again, or another does.`,
@@ -165,11 +165,16 @@ func (w *etcdWork) moveProgram(ctx context.Context, o lease.Order) error {
 		w.app.talk("%s leads %s already\n", leader, o.Program)
 		return nil
 	}
-	o.To = heir.Name
-	return w.steps(ctx, w.programSteps(o, leader), w.app.newProgress())
+	return w.steps(ctx, w.programSteps(o, leader, heir.Name), w.app.newProgress())
 }
 
-func (w *etcdWork) programSteps(o lease.Order, leader string) []step.Step {
+// programSteps offer the lead to heir. Where the order names no node any other that takes it will do.
+func (w *etcdWork) programSteps(o lease.Order, leader, heir string) []step.Step {
+	taker, taken := "it", func(by string) bool { return by == heir }
+	if o.To == "" {
+		taker, taken = "another", func(by string) bool { return by != "" && by != leader }
+	}
+	o.To = heir
 	return []step.Step{
 		{Name: "check that " + o.To + " is ready", Do: func(ctx context.Context) error {
 			_, s, err := answers(ctx, w.target)
@@ -179,8 +184,8 @@ func (w *etcdWork) programSteps(o lease.Order, leader string) []step.Step {
 			return err
 		}},
 		{
-			Name: fmt.Sprintf("end %s of %s, start that of %s again, and wait until it leads", o.Program, leader, o.To),
-			Do:   func(ctx context.Context) error { return w.handOn(ctx, o, leader) },
+			Name: fmt.Sprintf("end %s of %s, start that of %s again, and wait until %s leads", o.Program, leader, o.To, taker),
+			Do:   func(ctx context.Context) error { return w.handOn(ctx, o, leader, taken) },
 		},
 		{Name: "wait until both are ready again", Do: func(ctx context.Context) error {
 			return w.awaitProgram(ctx, o.Program, leader, o.To)
@@ -199,8 +204,8 @@ func (w *etcdWork) awaitProgram(ctx context.Context, program string, nodes ...st
 	})
 }
 
-// handOn has the leader's agent hand over, and that of a third that was quicker.
-func (w *etcdWork) handOn(ctx context.Context, o lease.Order, leader string) error {
+// handOn has the leader's agent hand over, and that of a third that was quicker, until the lead is taken by one who is to have it.
+func (w *etcdWork) handOn(ctx context.Context, o lease.Order, leader string, taken func(by string) bool) error {
 	for range maxThirds {
 		node, ok := w.target.spec.Node(leader)
 		if !ok {
@@ -213,13 +218,14 @@ func (w *etcdWork) handOn(ctx context.Context, o lease.Order, leader string) err
 		if err != nil {
 			return err
 		}
-		if moved.Leader == o.To {
+		if taken(moved.Leader) {
 			return nil
 		}
 		if leader = moved.Leader; leader == "" {
 			break
 		}
-		if err := w.awaitProgram(ctx, o.Program, o.To); err != nil { // it was started again, in vain
+		// Both start again, and look at the lease as they do: the former leader would be the next third.
+		if err := w.awaitProgram(ctx, o.Program, o.To, node.Name); err != nil {
 			return err
 		}
 	}
