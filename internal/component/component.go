@@ -31,11 +31,12 @@ const (
 
 // Ports of a node beside upstream's own.
 const (
-	PortAPI       = 6443 // the balancer on every node
-	PortAPIServer = 6444 // kube-apiserver on servers
-	PortKubelet   = 10250
-	portProxy     = 10256 // kube-proxy's health
-	portStatus    = 6442  // the balancer's own state, loopback only
+	PortAPI          = 6443 // the balancer on every node
+	PortAPIServer    = 6444 // kube-apiserver on servers
+	PortKubelet      = 10250
+	portProxy        = 10256 // kube-proxy's health
+	portProxyMetrics = 10249
+	portStatus       = 6442 // the balancer's own state, loopback only
 	// Health of two programs that elsewhere run in pods. Their usual ports are those of ingress controllers and of pods
 	// in the node's network.
 	portDNSReady  = 6440

@@ -251,12 +251,12 @@ kind: KubeProxyConfiguration
 mode: nftables
 bindAddress: %[1]s
 healthzBindAddress: %[5]s
-metricsBindAddress: 127.0.0.1:10249
+metricsBindAddress: 127.0.0.1:%[6]d
 clusterCIDR: %[2]s
 hostnameOverride: %[3]q
 clientConnection: {kubeconfig: %[4]s}
 nftables: {minSyncPeriod: 100ms, syncPeriod: 30s}
-`, m.Node.Address, m.Spec.Spec.Network.PodRanges(), m.Node.Name, etc("kube-proxy.conf"), ProxyHealth(m.Node))
+`, m.Node.Address, m.Spec.Spec.Network.PodRanges(), m.Node.Name, etc("kube-proxy.conf"), ProxyHealth(m.Node), portProxyMetrics)
 	if m.IPv6 != "" { // it looks for them once, when it starts; with another one it is restarted
 		text += fmt.Sprintf("nodePortAddresses: [%s/32, \"%s/128\"]\n", m.Node.Address, m.IPv6)
 	}

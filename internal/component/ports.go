@@ -53,7 +53,7 @@ func Ports(spec *cluster.Spec, node cluster.Node) []Port {
 	add("kubelet", own, PortKubelet)
 	add("kubelet", loopback, 10248)
 	add("kube-proxy", own, portProxy)
-	add("kube-proxy", loopback, 10249)
+	add("kube-proxy", loopback, portProxyMetrics)
 	if spec.ConnectsPods() {
 		add("flannel", loopback, portFlannel)
 	}

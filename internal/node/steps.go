@@ -205,7 +205,7 @@ func (a *Agent) newTables() *podnet.Tables {
 		DNSService: spec.DNSServiceIP().String(), DNS: spec.Spec.DNS.Address, Network: spec.Spec.Network,
 		APIService: spec.ServiceIP().String(), Balancer: a.podsBalancer().Address, Log: a.options.Log,
 		Restore: func() error { return servePods(a.machine) },
-		Writers: a.supervisor, ProxyHealth: component.ProxyHealth(a.machine.Node),
+		Writers: a.supervisor, ProxyHealth: component.ProxyHealth(a.machine.Node), IPv6: a.machine.IPv6 != "",
 	}
 }
 

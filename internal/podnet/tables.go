@@ -5,14 +5,15 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"maps"
 	"net/netip"
+	"os"
 	"slices"
 	"strings"
 	"syscall"
 	"time"
 
 	"kuorum/internal/cluster"
+	"kuorum/internal/component"
 	"kuorum/internal/host"
 	"kuorum/internal/hostport"
 	"kuorum/internal/nftable"
@@ -40,13 +41,24 @@ func chainOf(f nftable.Family, table, name string) chain {
 
 func (c chain) rules() (int, error) { return c.table.Rules(0, c.name) }
 
-// writers are the components that keep tables of nftables, each table with the chain that it is of no use without. They write
-// what has changed, or all of it once in a while, and do not notice that somebody has removed it.
-func writers() map[string][]chain {
-	return map[string][]chain{
-		"kube-proxy": {chainOf(nftable.IP, "kube-proxy", "services"), chainOf(nftable.IP6, "kube-proxy", "services")},
-		"flannel":    {chainOf(nftable.IP, "flannel-ipv4", "postrtg"), chainOf(nftable.IP6, "flannel-ipv6", "postrtg")},
-	}
+// writer is a component that keeps a table of nftables for each family. It writes what has changed, or all of it once
+// in a while, and does not notice that somebody has removed any.
+type writer struct {
+	name   string
+	tables map[nftable.Family]string
+	chains []string // whose rules are the same whatever pods and Services there are
+}
+
+func kubeProxy() writer {
+	return writer{"kube-proxy", map[nftable.Family]string{nftable.IP: "kube-proxy", nftable.IP6: "kube-proxy"}, []string{
+		"filter-prerouting-pre-dnat", "filter-output-pre-dnat", "filter-input", "filter-forward", "filter-output",
+		"nat-prerouting", "nat-output", "nat-postrouting", "services", "masquerading", "reject-chain",
+		"service-endpoints-check", "nodeport-endpoints-check", "cluster-ips-check", "firewall-check",
+	}}
+}
+
+func flannel() writer {
+	return writer{"flannel", map[nftable.Family]string{nftable.IP: "flannel-ipv4", nftable.IP6: "flannel-ipv6"}, []string{"forward", "postrtg"}}
 }
 
 // Forget removes the tables of the components, of the CNI plugins and of the agent: this machine is no node any more.
@@ -64,9 +76,9 @@ func Forget(ctx context.Context) error {
 // removal is the script that removes a node's tables out of a list.
 func removal(list []nftable.Table) string {
 	tables := []nftable.Table{{Family: nftable.IP, Name: hostport.Table}, {Family: nftable.IP6, Name: hostport.Table}}
-	for _, chains := range writers() {
-		for _, c := range chains {
-			tables = append(tables, c.table)
+	for _, w := range []writer{kubeProxy(), flannel()} {
+		for family, name := range w.tables {
+			tables = append(tables, nftable.Table{Family: family, Name: name})
 		}
 	}
 	var script strings.Builder
@@ -87,6 +99,7 @@ type Tables struct {
 	Balancer        netip.AddrPort // the zero value leaves APIService to kube-proxy
 	ProxyHealth     netip.AddrPort // where kube-proxy tells it; that port of the loopback leads there
 	Network         cluster.Network
+	IPv6            bool // the pods of this machine have both families
 	// Restore sets what the kernel must do for them, where somebody has changed that.
 	Restore func() error
 	Writers Components
@@ -104,12 +117,14 @@ type Components interface {
 func (t Tables) Run(ctx context.Context) {
 	tick := time.NewTicker(lookEvery)
 	defer tick.Stop()
-	missed := map[chain]int{}
+	lookouts := t.lookouts()
 	own := t.own()
 	// Apart, since pods can do without them, and some kernels must.
 	connect := ruleSet{what: "spec.network.connectTimeout, which takes a kernel with CONFIG_NF_CONNTRACK_TIMEOUT", chains: connectChains(t.Network)}
 	for {
-		t.look(ctx, chain.rules, missed)
+		for _, l := range lookouts {
+			l.look(ctx, t.Log)
+		}
 		if own.keep(ctx, t.Log) {
 			t.forgetQuestions()
 		}
@@ -248,47 +263,89 @@ func (t *Tables) Bypass(ctx context.Context) (end func()) {
 	return func() { t.own().keep(ctx, t.Log) }
 }
 
-// secondTry is after how many looks a component is told once more, and then let be: what it wrote may have been removed
-// again before it was seen. By then it has had the time to write the rules of many Services.
-const secondTry = 6
+// lookout notices that a writer has lost rules of one family.
+type lookout struct {
+	writer
+	family nftable.Family
+	rules  func(chain) (int, error)
+	// wrote tells whether the process that runs has written them. One that has not is going to.
+	wrote   func(context.Context, nftable.Family) bool
+	rewrite func(context.Context) error
 
-// look has them written again by who has lost the rules of a chain. missed has the chains that have ever had some, and at how many looks in a
-// row they have had none since.
-func (t Tables) look(ctx context.Context, rules func(chain) (int, error), missed map[chain]int) {
-	for component, chains := range writers() {
-		now := map[chain]int{}
-		lost := false
-		for _, c := range chains {
-			has, err := rules(c)
-			looks, seen := missed[c]
-			switch {
-			case err != nil:
-			case has > 0:
-				now[c] = 0
-			case seen:
-				now[c] = looks + 1
-				lost = lost || looks == 0 || looks == secondTry
-			}
-		}
-		if lost {
-			t.Log.Warn("somebody has removed the rules of a component, which is to write them again", "component", component)
-			if err := t.rewrite(ctx, component); err != nil {
-				t.Log.Warn("cannot have it write them, will try again", "component", component, "reason", err)
-				continue
-			}
-		}
-		maps.Copy(missed, now)
-	}
+	most  map[string]int // rules that each chain was seen with
+	tries int            // in a row, after which there were fewer all the same
 }
 
-// rewrite has a component write all of its rules. kube-proxy does so when it starts. flannel is not restarted: it would wait for
-// the API, which may be away, and its tunnel would end where it does WireGuard's part itself.
-func (t Tables) rewrite(ctx context.Context, component string) error {
-	if component != "flannel" {
-		return t.Writers.Restart(ctx, component, nil)
+// maxTries is how often a writer is told before it counts as wanting fewer rules than it had. It never wants a chain to be empty.
+const maxTries = 3
+
+// lookouts are for the families that pods have. kube-proxy writes all of its rules as it starts. flannel is not restarted: it would
+// wait for the API, which may be away, and its tunnel would end where it does WireGuard's part itself.
+func (t Tables) lookouts() (all []*lookout) {
+	families := []nftable.Family{nftable.IP}
+	if t.IPv6 {
+		families = append(families, nftable.IP6)
 	}
-	if pid, _ := t.Writers.Runs(component); !t.Writers.Signal(component, pid, syscall.SIGHUP) {
+	restart := func(ctx context.Context) error { return t.Writers.Restart(ctx, kubeProxy().name, nil) }
+	for _, family := range families {
+		all = append(all,
+			&lookout{writer: flannel(), family: family, rules: chain.rules, wrote: t.flannelWrote, rewrite: t.hangUpFlannel},
+			&lookout{writer: kubeProxy(), family: family, rules: chain.rules, wrote: proxyWrote, rewrite: restart})
+	}
+	return all
+}
+
+func proxyWrote(ctx context.Context, f nftable.Family) bool {
+	limited, cancel := context.WithTimeout(ctx, time.Second)
+	defer cancel()
+	return component.ProxySynced(limited, f == nftable.IP6)
+}
+
+// flannelWrote: it writes them as it starts once it has a subnet, and would die of the signal in its first moment.
+func (t Tables) flannelWrote(context.Context, nftable.Family) bool {
+	if _, err := os.Stat(component.SubnetFile); err != nil {
+		return false
+	}
+	pid, since := t.Writers.Runs(flannel().name)
+	return pid != 0 && time.Since(since) > 2*time.Second
+}
+
+func (t Tables) hangUpFlannel(context.Context) error {
+	if pid, _ := t.Writers.Runs(flannel().name); !t.Writers.Signal(flannel().name, pid, syscall.SIGHUP) {
 		return errors.New("it does not run")
 	}
 	return nil
+}
+
+// look has the writer write its rules again if it has lost one.
+func (l *lookout) look(ctx context.Context, log *slog.Logger) {
+	if !l.short() {
+		l.tries = 0
+		return
+	}
+	if !l.wrote(ctx, l.family) || !l.short() { // it may have written them just now
+		return
+	}
+	log.Warn("somebody has removed rules of a component, which is to write them again", "component", l.name, "family", l.family)
+	if err := l.rewrite(ctx); err != nil {
+		log.Warn("cannot have it write them, will try again", "component", l.name, "reason", err)
+		return
+	}
+	if l.tries++; l.tries == maxTries {
+		l.most, l.tries = nil, 0
+	}
+}
+
+// short tells whether a chain is surely empty, or has fewer rules than it had.
+func (l *lookout) short() (short bool) {
+	if l.most == nil {
+		l.most = map[string]int{}
+	}
+	for _, name := range l.chains {
+		if has, err := l.rules(chainOf(l.family, l.tables[l.family], name)); err == nil {
+			l.most[name] = max(1, l.most[name], has)
+			short = short || has < l.most[name]
+		}
+	}
+	return short
 }

@@ -6,72 +6,73 @@ import (
 	"log/slog"
 	"slices"
 	"strings"
-	"syscall"
 	"testing"
-	"time"
 
 	"kuorum/internal/nftable"
 )
 
-// fakeWriters notes what is done to components.
-type fakeWriters struct {
-	did     []string
-	refuses bool
+// sight is what one look finds of a writer.
+type sight struct {
+	rules   int  // of its chain masquerading; less than 0: the kernel does not tell
+	starts  bool // it has not written any yet
+	late    bool // it writes three between the look and the question whether it has
+	refuses bool // to write them again
 }
 
-func (w *fakeWriters) Restart(_ context.Context, name string, _ func(context.Context) error) error {
-	w.did = append(w.did, "restart "+name)
-	return nil
-}
-
-func (w *fakeWriters) Runs(string) (int, time.Time) { return 1, time.Time{} }
-
-func (w *fakeWriters) Signal(name string, _ int, sig syscall.Signal) bool {
-	w.did = append(w.did, sig.String()+" "+name)
-	return !w.refuses
-}
-
-// TestTables: who has lost its rules is started anew, twice at most, and until that has worked.
-func TestTables(t *testing.T) {
-	const all = "table ip flannel-ipv4\ntable ip kube-proxy"
-	var told fakeWriters
-	tables := Tables{Log: slog.New(slog.DiscardHandler), Writers: &told}
-	missed := map[chain]int{}
-	for _, step := range []struct {
-		name, list string
-		refuses    bool
-		want       []string
+func TestLookout(t *testing.T) {
+	of := func(rules ...int) (sights []sight) {
+		for _, n := range rules {
+			sights = append(sights, sight{rules: n})
+		}
+		return sights
+	}
+	for name, tc := range map[string]struct {
+		sights []sight
+		told   []int // at which looks
 	}{
-		{"not started yet", "table inet other", false, nil},
-		{"all is there", all, false, nil},
-		{"the kernel does not tell", "", false, nil},
-		{"one has gone", "table ip kube-proxy", true, []string{"hangup flannel"}},
-		{"it has not heard", "table ip kube-proxy", false, []string{"hangup flannel"}},
-		{"it writes", "table ip kube-proxy", false, nil},
-		{"it is back", all, false, nil},
-		{"with IPv6", all + "\ntable ip6 kube-proxy", false, nil},
-		{"that has gone", all, false, []string{"restart kube-proxy"}},
-		{"it is not back after 5 s", all, false, nil},
-		{"nor after 10", all, false, nil},
-		{"nor after 15", all, false, nil},
-		{"nor after 20", all, false, nil},
-		{"nor after 25", all, false, nil},
-		{"it may have been removed again before it was seen", all, false, []string{"restart kube-proxy"}},
-		{"it never comes back", all, false, nil},
-		{"all have gone", "table inet other", false, []string{"hangup flannel", "restart kube-proxy"}},
+		"it gets more":                   {sights: of(1, 2, 2)},
+		"it has not started":             {sights: []sight{{starts: true}, {starts: true}, {rules: 3}}},
+		"it writes just now":             {sights: []sight{{late: true}, {rules: 3}}},
+		"the kernel does not tell":       {sights: of(3, -1, 3)},
+		"flushed before the first look":  {sights: of(0, 3), told: []int{0}},
+		"flushed again and again":        {sights: of(3, 0, 0, 0, 0, 0, 3), told: []int{1, 2, 3, 4, 5}},
+		"it takes long to write them":    {sights: []sight{{rules: 3}, {}, {starts: true}, {starts: true}, {rules: 3}}, told: []int{1}},
+		"one rule is deleted many times": {sights: of(3, 2, 3, 2, 3, 2, 3, 2), told: []int{1, 3, 5, 7}},
+		"it wants fewer":                 {sights: of(3, 2, 2, 2, 2, 2, 1), told: []int{1, 2, 3, 6}},
+		"it cannot be told at first":     {sights: slices.Concat(of(3), slices.Repeat([]sight{{rules: 2, refuses: true}}, 3), of(2)), told: []int{1, 2, 3, 4}},
 	} {
-		told = fakeWriters{refuses: step.refuses}
-		tables.look(t.Context(), func(c chain) (int, error) {
+		var (
+			now  sight
+			look int
+			told []int
+		)
+		l := lookout{writer: kubeProxy(), family: nftable.IP6}
+		l.rules = func(c chain) (int, error) {
 			switch {
-			case step.list == "":
-				return 0, errors.New("no buffer space available")
-			case slices.Contains(strings.Split(step.list, "\n"), "table "+c.table.String()):
+			case c != chainOf(nftable.IP6, "kube-proxy", "masquerading"):
 				return 1, nil
+			case now.rules < 0:
+				return 0, errors.New("no buffer space available")
 			}
-			return 0, nil
-		}, missed)
-		if slices.Sort(told.did); !slices.Equal(told.did, step.want) {
-			t.Errorf("%s: %q was done, want %q", step.name, told.did, step.want)
+			return now.rules, nil
+		}
+		l.wrote = func(context.Context, nftable.Family) bool {
+			if now.late {
+				now.rules = 3
+			}
+			return !now.starts
+		}
+		l.rewrite = func(context.Context) error {
+			if told = append(told, look); now.refuses {
+				return errors.New("it does not run")
+			}
+			return nil
+		}
+		for look, now = range tc.sights {
+			l.look(t.Context(), slog.New(slog.DiscardHandler))
+		}
+		if !slices.Equal(told, tc.told) {
+			t.Errorf("%s: it is told at the looks %v, want %v", name, told, tc.told)
 		}
 	}
 }

@@ -230,24 +230,29 @@ func TestPodNetworkHeals(t *testing.T) {
 	}
 	near, _ := on("cp2")
 	far, address := on("cp1")
-	const chains = "nft list chain ip kube-proxy services && nft list chain ip6 kube-proxy services && nft list chain ip flannel-ipv4 postrtg && " +
+	const chains = "nft list chain ip kube-proxy services && nft list chain ip kube-proxy masquerading && nft list table ip flannel-ipv4 && " +
 		"nft list table ip kuorum-dns && nft list table ip kuorum-api && nft list table ip kuorum-loopback && nft list chain ip kuorum-connect postrouting"
 	rules := l.on(t, "cp2", "sh", "-c", chains)
 	unharmed := l.podNetwork(t, "cp3").keep(t, address+":8080")
+	lastRule := func(chain string) string {
+		return fmt.Sprintf("nft delete rule %[1]s handle $(nft -a list chain %[1]s | awk '/handle/ {last = $NF} END {print last}')", chain)
+	}
 	for _, damage := range []string{
 		"ip link delete flannel.1",
 		"ip route flush dev flannel.1 proto boot",
 		"ip address flush dev flannel.1",
 		"ip neighbour flush dev flannel.1 nud permanent",
+		"bridge fdb show dev flannel.1 | while read mac _ to _; do bridge fdb delete $mac dev flannel.1 dst $to; done",
 		"nft flush ruleset",
+		"nft flush table ip kube-proxy\\; flush table ip flannel-ipv4\\; flush chain ip kuorum-dns output\\; flush table ip kuorum-loopback", // before the agent has seen them again
+		"nft flush ruleset; pkill -KILL -f '^[^ ]*kuorum agent'",
+		lastRule("ip kube-proxy masquerading") + "; " + lastRule("ip flannel-ipv4 postrtg"),
 		"rm /etc/cni/net.d/00-kuorum.conflist",
 		"ip address delete 169.254.20.10/32 dev lo",
 		"sysctl -w net.ipv4.ip_forward=0",
-		// Not right after the other flush: what the agent has not seen again takes half a minute. It has looked for the last two.
-		"nft flush table ip kube-proxy; flush table ip flannel-ipv4; flush chain ip kuorum-dns output; flush table ip kuorum-loopback",
 	} {
 		t.Run(damage, func(t *testing.T) {
-			l.on(t, "cp2", strings.Fields(damage)...)
+			l.on(t, "cp2", "sh", "-ec", damage)
 			begun := time.Now()
 			unharmed(t)
 			defer unharmed(t)
