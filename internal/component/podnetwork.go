@@ -128,14 +128,13 @@ func CNI(subnets []netip.Prefix, mtu int, services ...string) []byte {
   "plugins": [
     {
       "type": "ptp", "mtu": %d, "ipMasq": false,
-      "ipam": {"type": "host-local", "ranges": [%s], "routes": [%s]}
+      "ipam": {"type": %q, "ranges": [%s], "routes": [%s]}
     },
     {"type": "portmap", "snat": true, "backend": "nftables", %s, "capabilities": {"portMappings": true}},
-    {"type": "bandwidth", "capabilities": {"bandwidth": true}},
-    {"type": %q}
+    {"type": "bandwidth", "capabilities": {"bandwidth": true}}
   ]
 }
-`, mtu, strings.Join(ranges, ", "), strings.Join(routes, ", "), hostPorts(services), PolicyPlugin)
+`, mtu, PolicyPlugin, strings.Join(ranges, ", "), strings.Join(routes, ", "), hostPorts(services))
 }
 
 // hostPorts are the conditions of nftables for packets that pods with a hostPort may take: they would take those to
@@ -156,7 +155,7 @@ func hostPorts(services []string) string {
 	return conditions
 }
 
-// PolicyPlugin is the last CNI plugin: a pod waits there until its NetworkPolicies are loaded. It is
+// PolicyPlugin stands in for the CNI plugin host-local: a pod waits there until its NetworkPolicies are loaded. It is
 // kuorum itself, by this name in PluginDir.
 const PolicyPlugin = "kuorum-policy"
 

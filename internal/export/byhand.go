@@ -99,10 +99,10 @@ const (
 func podNetwork(spec *cluster.Spec) []byte {
 	anywhere := netip.MustParsePrefix("0.0.0.0/32")
 	text := string(component.CNI([]netip.Prefix{anywhere}, 0, spec.Spec.Network.LoadBalancers.Addresses...))
-	gate := fmt.Sprintf(",\n    {\"type\": %q}", component.PolicyPlugin) // needs kuorum's agent
+	gate := fmt.Sprintf(`"type": %q`, component.PolicyPlugin) // needs kuorum's agent
 	// No agent clears the records of addresses at boot, and those that a power cut has left empty would stay taken.
-	const ipam, untilBoot = `"type": "host-local"`, `, "dataDir": "/run/cni/networks"`
-	return []byte(strings.NewReplacer(gate, "", ipam, ipam+untilBoot, anywhere.String(), noSubnet, `"mtu": 0`, `"mtu": `+noMTU).Replace(text))
+	const untilBoot = `"type": "host-local", "dataDir": "/run/cni/networks"`
+	return []byte(strings.NewReplacer(gate, untilBoot, anywhere.String(), noSubnet, `"mtu": 0`, `"mtu": `+noMTU).Replace(text))
 }
 
 // Machines are the nodes, with what they run.

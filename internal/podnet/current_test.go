@@ -47,7 +47,7 @@ func TestNewPodWaitsForALateWatch(t *testing.T) {
 					t.Fatal(err)
 				}
 				for held := true; held && time.Since(begun) < 2*late; { // as the plugin asks
-					held = k.admit(t.Context(), commandAdd, box) != nil
+					held = k.admit(t.Context(), box) != nil
 				}
 				m.has(t, tc.rules)
 				if waited := time.Since(begun).Truncate(time.Second); waited != tc.waits {

@@ -11,7 +11,6 @@ import (
 	"net/http"
 	"net/netip"
 	"os"
-	"path"
 	"path/filepath"
 	"sync"
 	"time"
@@ -125,7 +124,7 @@ func (g Gate) awaitLoss(ctx context.Context) {
 	}
 }
 
-// serve answers POST with a Sandbox: 200 when its pod may run, else why not yet. The path is the command of CNI.
+// serve answers POST with a Sandbox: 200 when its pod may run, else why not yet.
 // It ends with ctx, or when the socket is gone.
 func (k *Keeper) serve(ctx context.Context, ln net.Listener) error {
 	server := &http.Server{ReadHeaderTimeout: holdBack, Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -134,7 +133,7 @@ func (k *Keeper) serve(ctx context.Context, ln net.Listener) error {
 			http.Error(w, err.Error(), http.StatusBadRequest)
 			return
 		}
-		if err := k.admit(r.Context(), path.Base(r.URL.Path), box); err != nil {
+		if err := k.admit(r.Context(), box); err != nil {
 			http.Error(w, err.Error(), http.StatusConflict)
 		}
 	})}
@@ -152,11 +151,9 @@ func (k *Keeper) serve(ctx context.Context, ln net.Listener) error {
 	return nil
 }
 
-// admit is why the pod of that command of CNI must not run yet; nil: it may.
-func (k *Keeper) admit(ctx context.Context, command string, box Sandbox) error {
-	if command == commandAdd {
-		defer k.arrive(box, k.current(ctx, box))()
-	}
+// admit is why a new pod must not get its link yet; nil: it may.
+func (k *Keeper) admit(ctx context.Context, box Sandbox) error {
+	defer k.arrive(box, k.current(ctx, box))()
 	limited, cancel := context.WithTimeout(ctx, holdBack)
 	defer cancel()
 	if err := cmp.Or(k.await(limited, box), ctx.Err()); err != nil { // if ctx has ended the API may not have been heard out

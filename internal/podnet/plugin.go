@@ -11,6 +11,10 @@ import (
 	"net"
 	"net/http"
 	"net/netip"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
@@ -21,14 +25,12 @@ import (
 
 const (
 	cniVersion = "1.0.0"
-	commandAdd = "ADD"            // for a pod that does not run yet
 	patience   = 10 * time.Second // with the Keeper; kubelet tries again after an error
 	retry      = 100 * time.Millisecond
 )
 
 // Codes of errors, by the specification of CNI.
 const (
-	badVersion     = 1
 	badEnvironment = 4
 	failedIO       = 5
 	badJSON        = 6
@@ -41,24 +43,25 @@ type fault struct {
 	Version string `json:"cniVersion"`
 	Code    int    `json:"code"`
 	Message string `json:"msg"`
+	Details string `json:"details,omitempty"`
 }
 
 func (f *fault) Error() string { return f.Message }
 
 func faultf(code int, format string, args ...any) error {
-	return &fault{cniVersion, code, fmt.Errorf(format, args...).Error()}
+	return &fault{Version: cniVersion, Code: code, Message: fmt.Errorf(format, args...).Error()}
 }
 
-// Plugin is one run of the CNI plugin kuorum-policy, the last one in a machine's list: it lets a new
-// pod run once the Keeper has loaded its policies. What the others have made of the pod's network is passed
-// on. It blocks for some twenty seconds at most. An error has been written to stdout as
+// Plugin is one run of the CNI plugin kuorum-policy, which ptp asks for a new pod's addresses. It has them from host-local, and tells
+// them once the Keeper has loaded the pod's policies: until then the pod has no link, so no packet comes or goes (ADR 0076).
+// It blocks for some twenty seconds at most. An error has been written to stdout as
 // the runtime wants it; the process should end with a status that is not zero.
 func (g Gate) Plugin(ctx context.Context, env func(string) string, stdin io.Reader, stdout io.Writer) error {
 	answer, err := g.command(ctx, env, stdin)
 	if err != nil {
 		f, ok := errors.AsType[*fault](err)
 		if !ok {
-			f = &fault{cniVersion, failedIO, err.Error()}
+			f = &fault{Version: cniVersion, Code: failedIO, Message: err.Error()}
 		}
 		answer, _ = json.Marshal(f) // strings and a number
 	}
@@ -67,31 +70,62 @@ func (g Gate) Plugin(ctx context.Context, env func(string) string, stdin io.Read
 }
 
 func (g Gate) command(ctx context.Context, env func(string) string, stdin io.Reader) (answer []byte, err error) {
-	which, uid, noPod := podOf(env("CNI_ARGS"))
-	box := Sandbox{Namespace: which.Namespace, Name: which.Name, UID: uid, Container: env("CNI_CONTAINERID")}
-	switch command := env("CNI_COMMAND"); command {
+	switch env("CNI_COMMAND") {
 	case "VERSION":
 		return fmt.Appendf(nil, `{"cniVersion":%q,"supportedVersions":[%[1]q]}`, cniVersion), nil
+	case "ADD":
+		return g.add(ctx, env, stdin)
 	case "DEL":
-		return nil, g.remove(box.Container)
-	case commandAdd, "CHECK":
-		if noPod != nil {
-			return nil, noPod
-		}
-		result, err := readResult(stdin, &box)
-		if err != nil {
+		if err := g.remove(env("CNI_CONTAINERID")); err != nil { // while the address is not free for another pod
 			return nil, err
 		}
-		if command == "CHECK" {
-			return nil, g.pass(ctx, command, box)
-		}
-		if err := g.write(box); err != nil {
-			return nil, err
-		}
-		return result, g.pass(ctx, command, box)
-	default:
-		return nil, faultf(badEnvironment, "kuorum-policy knows no CNI_COMMAND %q", command)
 	}
+	return hostLocal(ctx, env, stdin)
+}
+
+// add leaves the addresses taken if it fails: the runtime follows each such ADD with a DEL.
+func (g Gate) add(ctx context.Context, env func(string) string, stdin io.Reader) (result []byte, err error) {
+	which, uid, err := podOf(env("CNI_ARGS"))
+	if err != nil {
+		return nil, err
+	}
+	if result, err = hostLocal(ctx, env, stdin); err != nil {
+		return nil, err
+	}
+	box := Sandbox{Namespace: which.Namespace, Name: which.Name, UID: uid, Container: env("CNI_CONTAINERID")}
+	if err := readResult(result, &box); err != nil {
+		return nil, err
+	}
+	if err := g.write(box); err != nil {
+		return nil, err
+	}
+	return result, g.pass(ctx, box)
+}
+
+// hostLocal passes the call on to that plugin (CNI specification 1.0, section 4). It is not interrupted: a record of an address that is
+// left empty stays taken.
+func hostLocal(ctx context.Context, env func(string) string, config io.Reader) (answer []byte, err error) {
+	const name = "host-local"
+	dirs := filepath.SplitList(env("CNI_PATH"))
+	i := slices.IndexFunc(dirs, func(dir string) bool {
+		_, err := os.Stat(filepath.Join(dir, name))
+		return err == nil
+	})
+	if i < 0 {
+		return nil, faultf(badEnvironment, "CNI_PATH has no %s: %q", name, dirs)
+	}
+	cmd := exec.CommandContext(context.WithoutCancel(ctx), filepath.Join(dirs[i], name))
+	cmd.Stdin = config
+	for _, variable := range []string{"CNI_COMMAND", "CNI_CONTAINERID", "CNI_NETNS", "CNI_IFNAME", "CNI_ARGS", "CNI_PATH"} {
+		cmd.Env = append(cmd.Env, variable+"="+env(variable))
+	}
+	if answer, err = cmd.Output(); err == nil {
+		return answer, nil
+	}
+	if f := (&fault{Version: cniVersion}); json.Unmarshal(answer, f) == nil && f.Message != "" {
+		return nil, f
+	}
+	return nil, fmt.Errorf("cannot call %s: %w", name, err)
 }
 
 // podOf reads what the runtime says of a pod, such as K8S_POD_NAME=one;K8S_POD_NAMESPACE=default.
@@ -109,25 +143,13 @@ func podOf(args string) (which kubeapi.Key, uid string, err error) {
 	return kubeapi.Key{Namespace: values["K8S_POD_NAMESPACE"], Name: values["K8S_POD_NAME"]}, values["K8S_POD_UID"], nil
 }
 
-// readResult returns what the plugins before this one have made, as it is, and writes the pod's addresses in it to box.
-func readResult(stdin io.Reader, box *Sandbox) (json.RawMessage, error) {
-	var config struct {
-		CNIVersion string          `json:"cniVersion"`
-		Result     json.RawMessage `json:"prevResult"`
-	}
-	if err := json.NewDecoder(stdin).Decode(&config); err != nil {
-		return nil, faultf(badJSON, "cannot read the network configuration: %w", err)
-	}
-	if config.CNIVersion != cniVersion {
-		return nil, faultf(badVersion, "kuorum-policy knows CNI %s only, not %q", cniVersion, config.CNIVersion)
-	}
+// readResult writes the addresses that host-local has given to box.
+func readResult(data []byte, box *Sandbox) error {
 	var result struct {
 		IPs []struct{ Address netip.Prefix }
 	}
-	if len(config.Result) > 0 {
-		if err := json.Unmarshal(config.Result, &result); err != nil {
-			return nil, faultf(badJSON, "cannot read prevResult: %w", err)
-		}
+	if err := json.Unmarshal(data, &result); err != nil {
+		return faultf(badJSON, "cannot read what host-local has answered: %w", err)
 	}
 	for _, ip := range result.IPs {
 		if a := ip.Address.Addr(); a.Is4() {
@@ -136,16 +158,16 @@ func readResult(stdin io.Reader, box *Sandbox) (json.RawMessage, error) {
 			box.IPv6 = cmp.Or(box.IPv6, a)
 		}
 	}
-	if box.Address.IsValid() {
-		return config.Result, nil
+	if !box.Address.IsValid() {
+		return faultf(badConfig, "the pod gets no IPv4 address, by which its policies would know it")
 	}
-	return nil, faultf(badConfig, "the pod has no IPv4 address: kuorum-policy must come after the plugin that gives it one")
+	return nil
 }
 
 // pass blocks until the Keeper says that the pod may run. The Keeper may start anew meanwhile.
-func (g Gate) pass(ctx context.Context, command string, box Sandbox) error {
+func (g Gate) pass(ctx context.Context, box Sandbox) error {
 	for start := time.Now(); ; pause.For(ctx, retry) {
-		err := g.ask(ctx, command, box)
+		err := g.ask(ctx, box)
 		if err == nil {
 			return nil
 		}
@@ -156,12 +178,12 @@ func (g Gate) pass(ctx context.Context, command string, box Sandbox) error {
 }
 
 // ask has the Keeper say whether the pod may run, which may take askFor and holdBack.
-func (g Gate) ask(ctx context.Context, command string, box Sandbox) error {
+func (g Gate) ask(ctx context.Context, box Sandbox) error {
 	body, err := json.Marshal(box)
 	if err != nil {
 		return err
 	}
-	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://gate/"+command, bytes.NewReader(body))
+	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://gate/", bytes.NewReader(body))
 	if err != nil {
 		return err
 	}

@@ -14,19 +14,24 @@ import (
 	"time"
 )
 
-const (
-	podArgs  = "IgnoreUnknown=1;K8S_POD_NAMESPACE=default;K8S_POD_NAME=a;K8S_POD_INFRA_CONTAINER_ID=c1;K8S_POD_UID=u"
-	previous = `{"cniVersion":"1.0.0", "interfaces":[{"name":"eth0"}],"ips":[{"address":"fd00::2/64"},{"address":"10.244.1.2/24"}],"dns":{}}`
-	config   = `{"cniVersion":"1.0.0","name":"kuorum","type":"kuorum-policy","prevResult":` + previous + `}`
-)
+const podArgs = "IgnoreUnknown=1;K8S_POD_NAMESPACE=default;K8S_POD_NAME=a;K8S_POD_INFRA_CONTAINER_ID=c1;K8S_POD_UID=u"
 
-// call is what a runtime gives to the plugin.
+// config has host-local keep its records in the place of DIR. Each of its ranges has one address for pods.
+const config = `{"cniVersion":"1.0.0","name":"kuorum","type":"ptp","ipam":{"type":"kuorum-policy","dataDir":"DIR","ranges":[` +
+	`[{"subnet":"fd00::/64","rangeEnd":"fd00::2"}],[{"subnet":"10.244.1.0/30"}]]}}`
+
+// call is what ptp gives to the plugin.
 type call struct{ command, container, args, stdin string }
 
+// run has the host-local of the bundle behind it.
 func (c call) run(ctx context.Context, g Gate) (out string, err error) {
-	env := map[string]string{"CNI_COMMAND": c.command, "CNI_CONTAINERID": c.container, "CNI_ARGS": c.args}
+	env := map[string]string{
+		"CNI_COMMAND": c.command, "CNI_CONTAINERID": c.container, "CNI_ARGS": c.args,
+		"CNI_NETNS": "/run/netns/none", "CNI_IFNAME": "eth0", "CNI_PATH": "/nowhere:../../build/bundle/bin",
+	}
 	var stdout bytes.Buffer
-	err = g.Plugin(ctx, func(name string) string { return env[name] }, strings.NewReader(c.stdin), &stdout)
+	stdin := strings.Replace(c.stdin, "DIR", string(g)+".addresses", 1)
+	err = g.Plugin(ctx, func(name string) string { return env[name] }, strings.NewReader(stdin), &stdout)
 	return stdout.String(), err
 }
 
@@ -39,21 +44,17 @@ func TestPluginInput(t *testing.T) {
 		want                 string
 	}{
 		"version":              {"VERSION", "", `{"cniVersion":"1.0.0"}`, 0, `{"cniVersion":"1.0.0","supportedVersions":["1.0.0"]}`},
-		"no command":           {"", podArgs, config, 4, `no CNI_COMMAND ""`},
-		"command of 1.1.0":     {"GC", "", config, 4, `no CNI_COMMAND "GC"`},
+		"unknown command":      {"MEND", podArgs, config, 4, "unknown CNI_COMMAND"},
 		"no arguments":         {"ADD", "", config, 4, "no K8S_POD_NAMESPACE"},
 		"no name":              {"ADD", "K8S_POD_NAMESPACE=default", config, 4, "no K8S_POD_NAME"},
-		"the longest names":    {"ADD", "K8S_POD_NAMESPACE=" + strings.Repeat("n", 63) + ";K8S_POD_NAME=" + strings.Repeat("p", 253), config, 11, "does not answer"},
-		"no configuration":     {"ADD", podArgs, "", 6, "EOF"},
-		"half of it":           {"ADD", podArgs, config[:40], 6, "EOF"},
-		"another version":      {"ADD", podArgs, `{"cniVersion":"0.2.0"}`, 1, `not "0.2.0"`},
-		"it is the first":      {"ADD", podArgs, `{"cniVersion":"1.0.0"}`, 7, "must come after"},
-		"no address":           {"ADD", podArgs, `{"cniVersion":"1.0.0","prevResult":{"ips":[]}}`, 7, "must come after"},
-		"a strange result":     {"CHECK", podArgs, `{"cniVersion":"1.0.0","prevResult":{"ips":[{"address":"x"}]}}`, 6, "prevResult"},
+		"the longest names":    {"ADD", "IgnoreUnknown=1;K8S_POD_NAMESPACE=" + strings.Repeat("n", 63) + ";K8S_POD_NAME=" + strings.Repeat("p", 253), config, 11, "does not answer"},
+		"no configuration":     {"ADD", podArgs, "", 6, "unexpected end"},
+		"half of it":           {"ADD", podArgs, config[:40], 6, "unexpected end"},
+		"an unknown version":   {"ADD", podArgs, strings.Replace(config, "1.0.0", "9.0.0", 1), 1, "incompatible"},
+		"no address of IPv4":   {"ADD", podArgs, strings.Replace(config, `,[{"subnet":"10.244.1.0/30"}]`, "", 1), 7, "no IPv4 address"},
 		"the agent is silent":  {"ADD", podArgs, config, 11, "this machine's agent does not answer"},
-		"for CHECK too":        {"CHECK", podArgs, config, 11, "/var/log/kuorum/agent.log"},
 		"remove who never was": {"DEL", podArgs, config, 0, ""},
-		"remove without names": {"DEL", "", "", 0, ""},
+		"remove without names": {"DEL", "", config, 0, ""},
 	} {
 		t.Run(name, func(t *testing.T) {
 			out, err := call{tc.command, "c1", tc.args, tc.stdin}.run(ended, Gate(filepath.Join(t.TempDir(), "pods")))
@@ -102,7 +103,7 @@ func TestPodPassesTheGate(t *testing.T) {
 	stopped := make(chan error, 1)
 	go func() { stopped <- k.Run(ctx) }()
 	c.put(newPod("a", "u", "here", ""))
-	if e := <-added; e.out != previous || e.err != nil {
+	if e := <-added; !strings.Contains(e.out, `"10.244.1.2/30"`) || !strings.Contains(e.out, `"fd00::2/64"`) || e.err != nil {
 		t.Errorf("added: %s: %v", e.out, e.err)
 	}
 	const rules = "1/0: a 10.244.1.2, a fd00::2"
@@ -112,6 +113,9 @@ func TestPodPassesTheGate(t *testing.T) {
 		t.Errorf("checked: %s: %v", out, err)
 	}
 	m.forgot(t) // it runs by now
+	if out, err := (call{"ADD", "c2", podArgs, config}).run(t.Context(), k.Gate); !strings.Contains(out, "no IP addresses available") || err == nil {
+		t.Errorf("one more than there are addresses: %s: %v", out, err)
+	}
 
 	file := k.Gate.file(addr("10.244.1.2"))
 	for _, step := range []struct {
@@ -124,6 +128,9 @@ func TestPodPassesTheGate(t *testing.T) {
 		if _, err := os.Stat(file); !errors.Is(err, step.want) {
 			t.Errorf("after the end of %s: %v", step.container, err)
 		}
+	}
+	if out, err := (call{"ADD", "c2", podArgs, config}).run(t.Context(), k.Gate); err != nil {
+		t.Errorf("its addresses are not free again: %s: %v", out, err)
 	}
 	cancel()
 	if err := <-stopped; err != nil {
@@ -139,8 +146,10 @@ func TestLostSocketComesBack(t *testing.T) {
 	stopped := make(chan error, 1)
 	go func() { stopped <- k.Run(ctx) }()
 	for _, when := range []string{"at first", "after its socket was removed"} {
-		if out, err := (call{"ADD", "c1", podArgs, config}).run(ctx, k.Gate); err != nil {
-			t.Errorf("%s: %s: %v", when, out, err)
+		for _, command := range []string{"ADD", "DEL"} {
+			if out, err := (call{command, "c1", podArgs, config}).run(ctx, k.Gate); err != nil {
+				t.Errorf("%s: %s: %v", when, out, err)
+			}
 		}
 		if err := os.Remove(k.Gate.socket()); err != nil {
 			t.Error(err)
@@ -152,23 +161,23 @@ func TestLostSocketComesBack(t *testing.T) {
 	}
 }
 
-// FuzzPlugin: whatever a runtime says, it gets JSON, and files are written in one directory only.
+// FuzzPlugin: whatever a runtime says of a pod, it gets JSON, and files are written in the directories of the gate and of host-local only.
 func FuzzPlugin(f *testing.F) {
-	f.Add(podArgs, config)
-	f.Add("K8S_POD_NAMESPACE=..;K8S_POD_NAME=../../a", config)
-	f.Add("K8S_POD_NAMESPACE=;K8S_POD_NAME==;;", `{"cniVersion":"1.0.0","prevResult":[]}`)
-	f.Fuzz(func(t *testing.T, args, stdin string) {
+	f.Add("c1", podArgs)
+	f.Add("c1", "IgnoreUnknown=1;K8S_POD_NAMESPACE=..;K8S_POD_NAME=../../a")
+	f.Add("../..", "K8S_POD_NAMESPACE=;K8S_POD_NAME==;;")
+	f.Fuzz(func(t *testing.T, container, args string) {
 		ended, cancel := context.WithCancel(t.Context())
 		cancel()
 		dir := t.TempDir()
 		for _, command := range []string{"ADD", "DEL"} {
-			out, err := call{command, "c1", args, stdin}.run(ended, Gate(filepath.Join(dir, "deep", "pods")))
+			out, err := call{command, container, args, config}.run(ended, Gate(filepath.Join(dir, "deep", "pods")))
 			if (err != nil) != json.Valid([]byte(out)) {
 				t.Errorf("%s says %q: %v", command, out, err)
 			}
 		}
 		made, err := filepath.Glob(filepath.Join(dir, "deep", "*"))
-		if more, _ := filepath.Glob(filepath.Join(dir, "*")); err != nil || len(made) > 1 || len(more) > 1 {
+		if more, _ := filepath.Glob(filepath.Join(dir, "*")); err != nil || len(made) > 2 || len(more) > 1 {
 			t.Errorf("it has made %v, %v", made, more)
 		}
 	})

@@ -2,9 +2,9 @@
 // and policies from the API, and loads what netpolicy makes of them by netlink. What is loaded
 // goes on without this process, and without the API.
 //
-// No process of a pod runs before the pod's policies are loaded: the last CNI plugin of the machine
+// A pod gets no link before its policies are loaded: the CNI plugin that tells its addresses
 // waits for that at the Gate; without the API, for those that are known (see askFor).
-// Nor does one at an address that nobody finds, since the Node was made anew.
+// Nor does it get one at an address that nobody finds, since the Node was made anew.
 package podnet
 
 import (

@@ -101,6 +101,9 @@ func TestNetworkPolicies(t *testing.T) {
 			t.Errorf("a friend that came later reaches %q", got)
 		}
 	})
+	t.Run("a pod waits without a link", func(t *testing.T) {
+		l.waitsAtTheGate(t, l.kubectl(t, "get", "pod", "stranger", "-o", "jsonpath={.status.podIP}"))
+	})
 	t.Run("rules that somebody has removed", func(t *testing.T) {
 		for node, how := range map[string]string{
 			"cp1": "delete table inet kuorum-policy", "cp2": "flush chain inet kuorum-policy ingress", "cp3": "flush map inet kuorum-policy ingress-pods",
@@ -143,6 +146,36 @@ func TestNetworkPolicies(t *testing.T) {
 	})
 	l.kubectl(t, "delete", "-f", file)
 	expect("when the policy has gone", "stranger", everybody)
+}
+
+// waitsAtTheGate: a new pod may send nothing, and the first thing that it does is to ask an address that lets everybody in. While the agent
+// of its node stands still it has an address of its own, and no packet finds a way there.
+func (l *lab) waitsAtTheGate(t *testing.T, open string) {
+	frozen := l.fault(t, "pause", "cp2/agent")
+	heal := sync.OnceFunc(func() { l.run(t, "fault", "heal", frozen.ID) })
+	defer heal()
+	policy := fileOf(t, `{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: mute}, spec: {podSelector: {matchLabels: {run: mute}}, policyTypes: [Egress]}}`)
+	l.kubectl(t, "apply", "-f", policy)
+	defer l.kubectl(t, "delete", "-f", policy)
+	l.kubectl(t, "run", "mute", "--image=hello:1", "--restart=Never", `--overrides={"spec":{"nodeName":"cp2"}}`, "--command", "--", "/hello", "get", "http://"+open+":8080")
+	defer l.kubectl(t, "delete", "pod", "mute", "--grace-period=1")
+	eventually(t, 30*time.Second, func() error {
+		r := l.tryOn(t, "cp2", "sh", "-ec", `cd /run/kuorum/pods; address=$(grep -l '"mute"' *); ip route show $address/32`)
+		if r.code != 0 {
+			return errors.New("the pod has not come to the gate: " + r.talk)
+		}
+		if r.out != "" {
+			t.Errorf("before its policies there is the route %s", r.out)
+		}
+		return nil
+	})
+	heal()
+	eventually(t, time.Minute, func() error {
+		if r := try(t, "-c", l.name, "kubectl", "logs", "mute"); !strings.Contains(r.out, "context deadline exceeded") {
+			return fmt.Errorf("its first connection ends with: %s%s", r.out, r.talk)
+		}
+		return nil
+	})
 }
 
 // restoresPoliciesWithoutTheAPI: a new agent on w1, which has pods, makes the very rules of the last one when a firewall has been reloaded.
