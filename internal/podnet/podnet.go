@@ -58,10 +58,14 @@ type Config struct {
 // Keeper keeps the policies of one machine.
 type Keeper struct {
 	Config
-	kernel     kernel
-	forget     func(...netip.Addr) error // the connections of these addresses
-	wake       chan struct{}             // one waits there when something has changed
-	checkpoint checkpoint                // for keep alone
+	kernel kernel
+	forget func(...netip.Addr) error // the connections of these addresses
+	wake   chan struct{}             // one waits there when something has changed
+
+	// These are for keep alone.
+	checkpoint checkpoint
+	taken      []netpolicy.Policy     // by the kernel, at the last load that succeeded
+	told       map[kubeapi.Key]string // the last Event about each policy, since all were taken
 
 	mu         sync.Mutex
 	ranges     kubeapi.Store[[]netip.Prefix] // of this node
@@ -99,7 +103,7 @@ func New(c Config) *Keeper {
 	}
 	return &Keeper{
 		Config: c, balancer: c.Balancer(), kernel: rules, forget: host.ForgetConnections, arriving: map[Sandbox]policySet{}, refused: map[kubeapi.Key]refusal{},
-		wake: make(chan struct{}, 1), news: make(chan struct{}), answers: map[Sandbox]policySet{},
+		wake: make(chan struct{}, 1), news: make(chan struct{}), answers: map[Sandbox]policySet{}, told: map[kubeapi.Key]string{},
 		checkpoint: checkpoint{path: string(c.Gate) + ".json", log: c.Log},
 	}
 }
@@ -221,6 +225,7 @@ func (k *Keeper) align(ctx context.Context) (ok bool) {
 		err = k.load(ctx, world)
 	}
 	if err == nil {
+		k.taken = world.Policies
 		k.checkpoint.note(world)
 		err = k.forgetFormer(here, policies)
 	}
@@ -235,7 +240,9 @@ func (k *Keeper) align(ctx context.Context) (ok bool) {
 	case k.failed == nil:
 		k.Log.Error("cannot load the rules of the NetworkPolicies, will try again", "reason", err)
 	}
-	k.failed = err
+	if k.failed = err; err == nil && len(k.refused) == 0 {
+		clear(k.told)
+	}
 	close(k.news)
 	k.news = make(chan struct{})
 	return err == nil

@@ -30,11 +30,15 @@ func shut(p netpolicy.Policy) netpolicy.Policy {
 	return p
 }
 
-// load has the kernel keep the policies of w, which are those that are known. When it refuses them
-// all because of some, these are shut from now on, in w too, and an Event says so.
+func keyOf(p netpolicy.Policy) kubeapi.Key {
+	return kubeapi.Key{Namespace: p.Metadata.Namespace, Name: p.Metadata.Name}
+}
+
+// load has the kernel keep the policies of w, which are those that are known. When it refuses them, and would take them without their
+// rules, some are shut from now on, in w too: those that it refuses alone; if that is not enough, the latest; at last all. An Event says so.
 func (k *Keeper) load(ctx context.Context, w netpolicy.World) error {
 	err := k.kernel.put(w)
-	if err == nil || ctx.Err() != nil {
+	if err == nil || ctx.Err() != nil || len(w.Policies) == 0 {
 		return err
 	}
 	without := w
@@ -43,16 +47,25 @@ func (k *Keeper) load(ctx context.Context, w netpolicy.World) error {
 		without.Policies[i] = shut(p)
 	}
 	if k.kernel.try(without) != nil {
+		k.regret(ctx, w, err)
 		return err // it is none of the policies
 	}
 	refused := k.blame(ctx, w)
+	shutAmong(w, refused)
+	for _, suspect := range []func(netpolicy.Policy) bool{k.latest(), func(netpolicy.Policy) bool { return true }} {
+		why := k.kernel.try(w)
+		if why == nil || ctx.Err() != nil {
+			break
+		}
+		for _, p := range w.Policies {
+			if len(p.Spec.Ingress)+len(p.Spec.Egress) > 0 && suspect(p) {
+				refused[keyOf(p)] = refusal{&p, why}
+			}
+		}
+		shutAmong(w, refused)
+	}
 	if len(refused) == 0 {
 		return err
-	}
-	for i, p := range w.Policies {
-		if _, is := refused[kubeapi.Key{Namespace: p.Metadata.Namespace, Name: p.Metadata.Name}]; is {
-			w.Policies[i] = without.Policies[i]
-		}
 	}
 	if err := k.kernel.put(w); err != nil {
 		return err
@@ -61,17 +74,45 @@ func (k *Keeper) load(ctx context.Context, w netpolicy.World) error {
 	return nil
 }
 
+func shutAmong(w netpolicy.World, refused map[kubeapi.Key]refusal) {
+	for i, p := range w.Policies {
+		if _, is := refused[keyOf(p)]; is {
+			w.Policies[i] = shut(p)
+		}
+	}
+}
+
+// latest makes a function that tells whether a policy has come or changed since the last load that succeeded.
+func (k *Keeper) latest() func(netpolicy.Policy) bool {
+	had := make(map[kubeapi.Key]netpolicy.Policy, len(k.taken))
+	for _, p := range k.taken {
+		had[keyOf(p)] = p
+	}
+	return func(p netpolicy.Policy) bool { return !reflect.DeepEqual(had[keyOf(p)], p) }
+}
+
+// regret tells who has made the latest policies that the kernel takes nothing, so that not even their pods can be shut.
+func (k *Keeper) regret(ctx context.Context, w netpolicy.World, why error) {
+	latest := k.latest()
+	for _, p := range w.Policies {
+		if latest(p) {
+			k.tell(ctx, p.Metadata, fmt.Sprintf("The kernel of %s takes no rules, so this policy does not count there as it is now, and no new pod starts: %v", k.Node, why))
+		}
+	}
+}
+
 // blame finds the policies of w that the kernel does not take, by halves: one among a thousand takes twenty tries.
 func (k *Keeper) blame(ctx context.Context, w netpolicy.World) map[kubeapi.Key]refusal {
+	all := map[kubeapi.Key]refusal{}
 	why := k.kernel.try(w)
 	if why == nil || ctx.Err() != nil {
-		return nil
+		return all
 	}
 	if len(w.Policies) == 1 {
 		p := w.Policies[0]
-		return map[kubeapi.Key]refusal{{Namespace: p.Metadata.Namespace, Name: p.Metadata.Name}: {&p, why}}
+		all[keyOf(p)] = refusal{&p, why}
+		return all
 	}
-	all := map[kubeapi.Key]refusal{}
 	for half := range slices.Chunk(w.Policies, (len(w.Policies)+1)/2) {
 		w.Policies = half
 		maps.Copy(all, k.blame(ctx, w))
@@ -92,7 +133,7 @@ func (k *Keeper) refuse(ctx context.Context, refused map[kubeapi.Key]refusal) {
 		k.mu.Unlock()
 		if same {
 			k.Log.Error("the kernel does not take a NetworkPolicy, so it lets nothing through", "namespace", which.Namespace, "policy", which.Name, "reason", r.why)
-			k.telling.Go(func() { k.tell(ctx, now, r.why) })
+			k.tell(ctx, now.Metadata, fmt.Sprintf("The kernel of %s does not take this policy, so it lets nothing through there: %v", k.Node, r.why))
 		}
 	}
 }
@@ -119,16 +160,22 @@ func (k *Keeper) reconsider(ctx context.Context) {
 	}
 }
 
-// tell makes an Event, which the next agent finds to be there.
-func (k *Keeper) tell(ctx context.Context, p *netpolicy.Policy, why error) {
-	ctx, cancel := context.WithTimeout(ctx, tellPatience)
-	defer cancel()
-	m := p.Metadata
-	about := kubeapi.Reference{APIVersion: "networking.k8s.io/v1", Kind: "NetworkPolicy", Namespace: m.Namespace, Name: m.Name, UID: m.UID}
-	path, body := kubeapi.Warning(about, "NotTaken", fmt.Sprintf("The kernel of %s does not take this policy, so it lets nothing through there: %v", k.Node, why))
-	if err := k.API.Create(ctx, path, body, nil); err != nil && !errors.Is(err, kubeapi.ErrConflict) {
-		k.Log.Warn("cannot make an Event about a NetworkPolicy", "reason", err)
+// tell has an Event made, unless that is the last one about this policy; the next agent finds it to be there. It does not block.
+func (k *Keeper) tell(ctx context.Context, m netpolicy.Metadata, message string) {
+	which := kubeapi.Key{Namespace: m.Namespace, Name: m.Name}
+	if k.told[which] == m.UID+message {
+		return
 	}
+	k.told[which] = m.UID + message
+	about := kubeapi.Reference{APIVersion: "networking.k8s.io/v1", Kind: "NetworkPolicy", Namespace: m.Namespace, Name: m.Name, UID: m.UID}
+	path, body := kubeapi.Warning(about, "NotTaken", message)
+	k.telling.Go(func() {
+		ctx, cancel := context.WithTimeout(ctx, tellPatience)
+		defer cancel()
+		if err := k.API.Create(ctx, path, body, nil); err != nil && !errors.Is(err, kubeapi.ErrConflict) {
+			k.Log.Warn("cannot make an Event about a NetworkPolicy", "reason", err)
+		}
+	})
 }
 
 // kept is a policy as the kernel is to have it. The mutex is held.

@@ -20,6 +20,7 @@ type picky struct {
 	machine
 	tries int
 	newer bool // it takes that too
+	room  int  // for so many rules with a port; 0: for any number
 }
 
 func (p *picky) compile(w netpolicy.World, before netpolicy.Rules) netpolicy.Rules {
@@ -30,6 +31,9 @@ func (p *picky) try(r netpolicy.Rules) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.tries++
+	if p.room > 0 && strings.Count(r.Whole().String(), "dport") > p.room {
+		return errors.New("cannot allocate memory")
+	}
 	if strings.Contains(r.Whole().String(), "dport 666") && !p.newer || p.broken != nil {
 		return errors.Join(errors.New("not supported"), p.broken)
 	}
@@ -51,6 +55,24 @@ func (p *picky) change(before, next netpolicy.Rules) error {
 }
 
 func (p *picky) lacks(r netpolicy.Rules) bool { return p.machine.lacks(lines(r.Whole().String())) }
+
+// rulesOf makes a function that fails unless a policy has a rule with that text; without a text: no rule.
+func (p *picky) rulesOf(t *testing.T) func(policy, want string) {
+	return func(policy, want string) {
+		t.Helper()
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		var lines []string
+		for line := range strings.Lines(p.rules) {
+			if strings.Contains(line, "rule") && strings.Contains(line, " ingress/default/"+policy+" ") {
+				lines = append(lines, line)
+			}
+		}
+		if got := strings.Join(lines, ""); !strings.Contains(got, want) || (want == "") != (got == "") {
+			t.Errorf("the policy %s has the rules %q, want %q", policy, got, want)
+		}
+	}
+}
 
 // inbound lets everybody in at one port.
 func inbound(name string, port int) *networkingv1.NetworkPolicy {
@@ -78,20 +100,7 @@ func TestRefusedPolicyLetsNothingThrough(t *testing.T) {
 		k.kernel = &table[netpolicy.Rules]{loader: m}
 		keep(t, k)
 		soon()
-		rules := func(name, want string) {
-			t.Helper()
-			m.mu.Lock()
-			defer m.mu.Unlock()
-			var lines []string
-			for line := range strings.Lines(m.rules) {
-				if strings.Contains(line, "rule") && strings.Contains(line, " ingress/default/"+name+" ") {
-					lines = append(lines, line)
-				}
-			}
-			if got := strings.Join(lines, ""); !strings.Contains(got, want) || (want == "") != (got == "") {
-				t.Errorf("the policy %s has the rules %q, want %q", name, got, want)
-			}
-		}
+		rules := m.rulesOf(t)
 		rules("p1", "tcp dport 1001 accept")
 		rules("p7", "") // what is not accepted is dropped
 		rules("p70", "")
@@ -143,8 +152,57 @@ func TestRefusedPolicyLetsNothingThrough(t *testing.T) {
 		before = m.tries
 		c.put(inbound("p1", 3000))
 		soon()
-		if err := k.Err(); err == nil || !strings.Contains(err.Error(), "no memory") || len(c.events) != 3 || m.tries > before+6 {
-			t.Errorf("it says %v after %d tries, and made %d events", err, m.tries-before, len(c.events))
+		if err := k.Err(); err == nil || !strings.Contains(err.Error(), "no memory") || m.tries > before+6 {
+			t.Errorf("it says %v after %d tries", err, m.tries-before)
+		}
+		<-time.After(time.Minute)
+		if last := c.events[len(c.events)-1]; len(c.events) != 4 || last.InvolvedObject.Name != "p1" || !strings.Contains(last.Message, "does not count there") {
+			t.Errorf("it has made %d events, the last is %+v", len(c.events), last)
+		}
+	})
+}
+
+// TestPoliciesThatAreTooMuchTogether: the kernel takes each of them, and has no room for all. The latest are shut, or all if that is not enough.
+func TestPoliciesThatAreTooMuchTogether(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, m := newCluster(inbound("a", 1), inbound("b", 2)), &picky{room: 2}
+		for i, name := range []string{"a", "b", "c"} {
+			c.put(newPod(name, name, "here", fmt.Sprint("10.244.1.", i+2)))
+		}
+		k, _ := newTestKeeper(t, c, &m.machine)
+		k.kernel = &table[netpolicy.Rules]{loader: m}
+		rules := m.rulesOf(t)
+		room := func(n int) {
+			m.mu.Lock()
+			defer m.mu.Unlock()
+			m.room = n
+		}
+		keep(t, k)
+		soon()
+		c.put(inbound("c", 3))
+		for range 2 { // also when it has been tried again
+			soon()
+			rules("a", "dport 1 accept")
+			rules("b", "dport 2 accept")
+			rules("c", "")
+			if !strings.Contains(m.rules, "10.244.1.4 : goto ingress-pods/default/c") {
+				t.Fatal("the pod of the policy that came last is open")
+			}
+			if err := k.Err(); err == nil || !strings.Contains(err.Error(), "default/c: cannot allocate memory") || len(c.events) != 1 {
+				t.Errorf("it says %v, after %d events", err, len(c.events))
+			}
+			<-time.After(reconsiderEvery)
+		}
+		room(1)
+		c.remove(newPod("c", "c", "here", ""))
+		soon()
+		rules("a", "")
+		rules("b", "")
+		room(0)
+		<-time.After(reconsiderEvery + time.Second)
+		rules("a", "dport 1 accept")
+		if err := k.Err(); err != nil {
+			t.Errorf("with room for all it says %v", err)
 		}
 	})
 }
