@@ -46,7 +46,7 @@ func (x Transaction) batch() (batch []netlink.Message, err error) {
 func send(network int, batch []netlink.Message) error {
 	for i := range batch {
 		batch[i].Header.Flags &^= netlink.Acknowledge | netlink.Echo
-		batch[i].Header.PID = 0 // for the real socket's
+		batch[i].Header.PID = 0 // the kernel knows who sends
 	}
 	batch[len(batch)-2].Header.Flags |= netlink.Acknowledge
 	socket, err := netlink.Dial(syscall.NETLINK_NETFILTER, &netlink.Config{NetNS: network})
@@ -59,7 +59,7 @@ func send(network int, batch []netlink.Message) error {
 	if err := errors.Join(socket.SetWriteBuffer(room), socket.SetOption(netlink.NoENOBUFS, true)); err != nil {
 		return err
 	}
-	if _, err := socket.SendMessages(batch); err != nil {
+	if err := write(socket, batch); err != nil {
 		return err
 	}
 	if err := socket.SetReadDeadline(time.Now().Add(patience)); err != nil {
@@ -67,6 +67,29 @@ func send(network int, batch []netlink.Message) error {
 	}
 	_, err = socket.Receive()
 	return err
+}
+
+// write is the socket's SendMessages, which lets the datagram grow and so takes five times its size: some 25 MB for 1,000 policies.
+func write(socket *netlink.Conn, batch []netlink.Message) error {
+	size := 0
+	for _, m := range batch {
+		size += int(m.Header.Length)
+	}
+	datagram := make([]byte, 0, size)
+	for _, m := range batch {
+		one, err := m.MarshalBinary()
+		if err != nil {
+			return err
+		}
+		datagram = append(datagram, one...)
+	}
+	raw, err := socket.SyscallConn()
+	if err != nil {
+		return err
+	}
+	var refused error
+	err = raw.Control(func(fd uintptr) { _, refused = syscall.Write(int(fd), datagram) }) //nolint:gosec // a descriptor
+	return errors.Join(err, refused)
 }
 
 // From the kernel's nf_tables.h.
