@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime"
 	"strconv"
 	"strings"
 	"testing"
@@ -127,4 +128,18 @@ func children(t *testing.T) (pids []string) {
 		}
 	}
 	return pids
+}
+
+// TestRealNamespacesOutliveThreads: who enters a namespace for good ends a thread, which may be the one that had started a holder.
+func TestRealNamespacesOutliveThreads(t *testing.T) {
+	sw := New(t)
+	for range 1000 {
+		ended := make(chan struct{})
+		go func() {
+			defer close(ended)
+			runtime.LockOSThread()
+		}()
+		<-ended
+	}
+	sw.Run("true")
 }
