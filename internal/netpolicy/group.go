@@ -17,7 +17,10 @@ type located struct {
 }
 
 func (p *located) compare(other *located) int {
-	return cmp.Or(cmp.Compare(p.address, other.address), cmp.Compare(p.Namespace, other.Namespace), cmp.Compare(p.Name, other.Name))
+	if order := strings.Compare(p.address, other.address); order != 0 {
+		return order
+	}
+	return cmp.Or(cmp.Compare(p.Namespace, other.Namespace), cmp.Compare(p.Name, other.Name))
 }
 
 type label struct{ key, value string }

@@ -19,7 +19,7 @@ type deafness struct {
 
 // hear keeps deaf as things are now.
 func (k *Keeper) hear() {
-	boxes, _ := k.Gate.read() // align tells of the error
+	boxes, _ := k.Gate.read(k.records) // align tells of the error
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	var why error

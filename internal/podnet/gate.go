@@ -7,11 +7,14 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"net"
 	"net/http"
 	"net/netip"
 	"os"
 	"path/filepath"
+	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -65,25 +68,51 @@ func (g Gate) write(s Sandbox) error {
 	return host.WriteFile(g.file(s.Address), data, 0o600)
 }
 
-// read returns the sandboxes that there are, each with an address of its own.
-func (g Gate) read() (boxes []Sandbox, err error) {
+// records are the files of a Gate by their names, as they were read last. A file is replaced, and never changed.
+type records map[string]record
+
+type record struct {
+	Sandbox
+	file fs.FileInfo
+}
+
+// read returns the sandboxes that there are, each with an address of its own. It opens only the files that are not in known, which it brings up to date.
+func (g Gate) read(known records) ([]Sandbox, error) {
 	files, err := os.ReadDir(string(g))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("cannot read the addresses of this machine's pods: %w", err)
 	}
+	boxes := make([]Sandbox, 0, len(files))
 	for _, f := range files {
-		var box Sandbox
-		data, err := os.ReadFile(filepath.Join(string(g), f.Name()))
-		if err == nil && json.Unmarshal(data, &box) == nil && box.Address.String() == f.Name() {
-			boxes = append(boxes, box) // and not one that is being written, or has just gone
+		if r, ok := g.record(f, known[f.Name()]); ok {
+			known[f.Name()], boxes = r, append(boxes, r.Sandbox)
 		}
 	}
+	maps.DeleteFunc(known, func(name string, _ record) bool {
+		_, there := slices.BinarySearchFunc(files, name, func(f fs.DirEntry, name string) int { return strings.Compare(f.Name(), name) })
+		return !there
+	})
 	return boxes, nil
+}
+
+// record is last, if that is of the same file. There is none of a file that is being written, or has just gone.
+func (g Gate) record(f fs.DirEntry, last record) (_ record, ok bool) {
+	info, err := f.Info()
+	if err != nil {
+		return record{}, false
+	}
+	if os.SameFile(last.file, info) && last.file.ModTime().Equal(info.ModTime()) {
+		return last, true
+	}
+	var box Sandbox
+	data, err := os.ReadFile(filepath.Join(string(g), f.Name()))
+	ok = err == nil && json.Unmarshal(data, &box) == nil && box.Address.String() == f.Name()
+	return record{box, info}, ok
 }
 
 // remove forgets the sandbox of that container, if it is there.
 func (g Gate) remove(container string) error {
-	boxes, err := g.read()
+	boxes, err := g.read(records{})
 	for _, box := range boxes {
 		if box.Container != container {
 			continue
@@ -201,6 +230,7 @@ func (k *Keeper) forgetFormer(loaded map[Sandbox]netpolicy.Pod, policies policyS
 // await blocks until the kernel has the policies of a new pod, whose sandbox has been written. When
 // ctx ends first it fails with what is missing.
 func (k *Keeper) await(ctx context.Context, box Sandbox) error {
+	signal(k.hurry)
 	k.poke()
 	for {
 		k.mu.Lock()

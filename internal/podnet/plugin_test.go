@@ -182,3 +182,23 @@ func FuzzPlugin(f *testing.F) {
 		}
 	})
 }
+
+// TestGateIsReadAgain: what was read of a file does not hide the next pod at that address, nor outlive the file.
+func TestGateIsReadAgain(t *testing.T) {
+	g, known := Gate(t.TempDir()), records{}
+	for _, container := range []string{"c1", "c2"} {
+		box := Sandbox{Container: container, Address: addr("10.244.1.2")}
+		if err := g.write(box); err != nil {
+			t.Fatal(err)
+		}
+		if boxes, err := g.read(known); err != nil || len(boxes) != 1 || boxes[0] != box {
+			t.Errorf("after %s has come there are %v: %v", container, boxes, err)
+		}
+	}
+	if err := g.remove("c2"); err != nil {
+		t.Fatal(err)
+	}
+	if boxes, err := g.read(known); err != nil || len(boxes)+len(known) != 0 {
+		t.Errorf("after it has gone there are %v, and %v is known: %v", boxes, known, err)
+	}
+}

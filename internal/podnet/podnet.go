@@ -22,11 +22,10 @@ import (
 	"kuorum/internal/host"
 	"kuorum/internal/kubeapi"
 	"kuorum/internal/netpolicy"
-	"kuorum/internal/pause"
 )
 
 const (
-	gather          = 10 * time.Millisecond // changes that come within this time are compiled together
+	gather          = 10 * time.Millisecond // changes that come within this time after a load are compiled together
 	lookEvery       = 5 * time.Second       // whether the kernel still has the rules
 	again           = 250 * time.Millisecond
 	failing         = 10 * time.Second // at most, after an error
@@ -61,9 +60,11 @@ type Keeper struct {
 	kernel kernel
 	forget func(...netip.Addr) error // the connections of these addresses
 	wake   chan struct{}             // one waits there when something has changed
+	hurry  chan struct{}             // and there when a pod has come to the gate
 
 	// These are for keep alone.
 	checkpoint checkpoint
+	records    records
 	taken      []netpolicy.Policy     // by the kernel, at the last load that succeeded
 	told       map[kubeapi.Key]string // the last Event about each policy, since all were taken
 
@@ -103,8 +104,8 @@ func New(c Config) *Keeper {
 	}
 	return &Keeper{
 		Config: c, balancer: c.Balancer(), kernel: rules, forget: host.ForgetConnections, arriving: map[Sandbox]policySet{}, refused: map[kubeapi.Key]refusal{},
-		wake: make(chan struct{}, 1), news: make(chan struct{}), answers: map[Sandbox]policySet{}, told: map[kubeapi.Key]string{},
-		checkpoint: checkpoint{path: string(c.Gate) + ".json", log: c.Log},
+		wake: make(chan struct{}, 1), hurry: make(chan struct{}, 1), news: make(chan struct{}), answers: map[Sandbox]policySet{}, told: map[kubeapi.Key]string{},
+		records: records{}, checkpoint: checkpoint{path: string(c.Gate) + ".json", log: c.Log},
 	}
 }
 
@@ -140,10 +141,28 @@ func (k *Keeper) Err() error {
 }
 
 // poke has keep align the kernel soon.
-func (k *Keeper) poke() {
+func (k *Keeper) poke() { signal(k.wake) }
+
+// signal leaves one in a channel that has room for one.
+func signal(c chan struct{}) {
 	select {
-	case k.wake <- struct{}{}:
-	default: // it will
+	case c <- struct{}{}:
+	default: // there is one
+	}
+}
+
+// rest waits until then, unless a pod waits. What comes meanwhile is part of the next load.
+func (k *Keeper) rest(ctx context.Context, until time.Time) {
+	select {
+	case <-ctx.Done():
+	case <-k.hurry:
+	case <-time.After(time.Until(until)):
+	}
+	for _, c := range []chan struct{}{k.wake, k.hurry} {
+		select {
+		case <-c:
+		default:
+		}
 	}
 }
 
@@ -163,7 +182,7 @@ func (k *Keeper) keep(ctx context.Context) {
 	defer reconsider.Stop()
 	retry := time.AfterFunc(0, k.poke)
 	defer retry.Stop()
-	for failures, rest := 0, gather; ; {
+	for failures, rested := 0, time.Now().Add(gather); ; {
 		select {
 		case <-ctx.Done():
 			return
@@ -175,11 +194,7 @@ func (k *Keeper) keep(ctx context.Context) {
 			continue
 		case <-k.wake:
 		}
-		pause.For(ctx, rest)
-		select {
-		case <-k.wake: // for what has come since
-		default:
-		}
+		k.rest(ctx, rested)
 		began := time.Now()
 		peers.align(ctx)
 		failures++
@@ -188,7 +203,7 @@ func (k *Keeper) keep(ctx context.Context) {
 		} else {
 			retry.Reset(min(again<<min(failures, 10), failing))
 		}
-		rest = max(gather, time.Since(began)) // so that it takes half of a processor at most
+		rested = time.Now().Add(max(gather, time.Since(began))) // so that the API cannot have it take more than half of a processor
 	}
 }
 
@@ -212,7 +227,7 @@ func (k *Keeper) look() {
 // align has the kernel keep the policies that are known. Until all is known that they speak of,
 // it keeps those that it has, which may be of an earlier Keeper.
 func (k *Keeper) align(ctx context.Context) (ok bool) {
-	boxes, err := k.Gate.read()
+	boxes, err := k.Gate.read(k.records)
 	k.mu.Lock()
 	maps.DeleteFunc(k.answers, func(box Sandbox, _ policySet) bool { return !slices.Contains(boxes, box) })
 	policies := maps.Clone(k.policies.Known)

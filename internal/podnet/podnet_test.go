@@ -385,3 +385,27 @@ func TestReadPod(t *testing.T) {
 		})
 	}
 }
+
+// TestNewPodCutsTheRestShort: after a long load the Keeper rests for as long, which a pod at the gate must not wait for.
+func TestNewPodCutsTheRestShort(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, m := newCluster(policy("one"), newPod("a", "1", "here", "")), &machine{}
+		k, _ := newTestKeeper(t, c, m)
+		var slow atomic.Bool
+		k.forget = func(...netip.Addr) error { // the last part of a load
+			if slow.Swap(false) {
+				<-time.After(time.Second)
+			}
+			return nil
+		}
+		keep(t, k)
+		<-time.After(time.Second)
+		slow.Store(true)
+		c.put(policy("two"))
+		<-time.After(time.Second + gather)
+		box, begun := Sandbox{Namespace: "default", Name: "a", Address: addr("10.244.1.2")}, time.Now()
+		if err := errors.Join(k.Gate.write(box), k.admit(t.Context(), box)); err != nil || time.Since(begun) > 0 {
+			t.Errorf("it waits for %v: %v", time.Since(begun), err)
+		}
+	})
+}

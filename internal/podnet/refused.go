@@ -140,7 +140,7 @@ func (k *Keeper) refuse(ctx context.Context, refused map[kubeapi.Key]refusal) {
 
 // reconsider looks whether policies that are shut would be taken now: the kernel may have a module more, or memory again.
 func (k *Keeper) reconsider(ctx context.Context) {
-	boxes, _ := k.Gate.read() // align tells of the error
+	boxes, _ := k.Gate.read(k.records) // align tells of the error
 	k.mu.Lock()
 	refused := maps.Clone(k.refused)
 	w, _, known := k.world(boxes)

@@ -20,6 +20,7 @@ func (k *Keeper) world(boxes []Sandbox) (w netpolicy.World, here map[Sandbox]net
 	if !k.policies.Synced || !k.pods.Synced || !k.namespaces.Synced {
 		return w, nil, false
 	}
+	w.Policies = make([]netpolicy.Policy, 0, len(k.policies.Known))
 	for which, p := range k.policies.Known {
 		w.Policies = append(w.Policies, k.kept(which, p))
 	}
@@ -35,7 +36,7 @@ func (k *Keeper) world(boxes []Sandbox) (w netpolicy.World, here map[Sandbox]net
 			w.Pods = append(w.Pods, p)
 		}
 	}
-	boxed, taken := map[kubeapi.Key]bool{}, map[netip.Addr]bool{}
+	boxed, taken := make(map[kubeapi.Key]bool, len(here)), make(map[netip.Addr]bool, len(boxes)+1)
 	for box, p := range here {
 		boxed[box.id()] = true
 		add(p, box.Address)
@@ -61,7 +62,7 @@ func (k *Keeper) world(boxes []Sandbox) (w netpolicy.World, here map[Sandbox]net
 // inside says which pod is in each sandbox, with the address that it has there. One whose object has gone is as it was last:
 // its processes run until the runtime takes the sandbox away, and kubelet may be late, or hang.
 func (k *Keeper) inside(boxes []Sandbox) map[Sandbox]netpolicy.Pod {
-	here := map[Sandbox]netpolicy.Pod{}
+	here := make(map[Sandbox]netpolicy.Pod, len(boxes))
 	for _, box := range boxes {
 		pod, ok := k.loaded[box]
 		if p := k.pods.Known[box.id()]; p != nil && p.in(box) {
