@@ -122,6 +122,22 @@ func RemoveLocalRoute(address netip.Addr) error {
 	return nil
 }
 
+// RouteByLink brings a link with one machine at its other end up, with the address own, and routes that machine's address there. It tells
+// whether it has made the route: that the link has gone, or that the route is there, is no error.
+func RouteByLink(name string, own, to netip.Addr) (made bool, err error) {
+	link, err := netlink.LinkByName(name)
+	if err == nil {
+		err = configure(name, single(own))
+	}
+	if err == nil {
+		err = netlink.RouteAdd(&netlink.Route{LinkIndex: link.Attrs().Index, Scope: netlink.SCOPE_HOST, Dst: netOf(single(to))})
+	}
+	if _, gone := errors.AsType[netlink.LinkNotFoundError](err); gone || errors.Is(err, unix.ENODEV) || errors.Is(err, unix.EEXIST) {
+		return false, nil
+	}
+	return err == nil, err
+}
+
 func localRoute(address netip.Addr) *netlink.Route {
 	const loopback = 1 // its index, in every network namespace
 	return &netlink.Route{

@@ -247,6 +247,18 @@ func Routes() ([]Route, error) {
 	return all, nil
 }
 
+// Destinations are those of all routes of the main table; unlike Routes it asks the kernel once only.
+func Destinations() (all []netip.Prefix, err error) {
+	routes, err := listRoutes()
+	if err != nil {
+		return nil, fmt.Errorf("cannot list routes: %w", err)
+	}
+	for _, r := range routes {
+		all = append(all, destination(r))
+	}
+	return all, nil
+}
+
 // destination is the zero Prefix for a route that names none.
 func destination(r netlink.Route) netip.Prefix {
 	to, _ := netip.ParsePrefix(r.Dst.String())

@@ -88,3 +88,24 @@ func TestInterruptedDump(t *testing.T) {
 		}
 	}
 }
+
+func TestRouteByLink(t *testing.T) {
+	own, pod := netip.MustParseAddr("10.244.0.1"), netip.MustParseAddr("10.244.0.2")
+	if err := elsewhere(NetworkNamespace, func() error {
+		if err := netlink.LinkAdd(&netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: "here"}, PeerName: "there"}); err != nil {
+			return err
+		}
+		for i, link := range []string{"here", "here", "gone"} {
+			if made, err := RouteByLink(link, own, pod); made != (i == 0) || err != nil {
+				t.Errorf("try %d, by %s: made %v: %v", i, link, made, err)
+			}
+		}
+		routed, err := Destinations()
+		if !slices.Contains(routed, single(pod)) {
+			t.Errorf("there are routes to %v", routed)
+		}
+		return err
+	}); err != nil {
+		t.Error(err)
+	}
+}

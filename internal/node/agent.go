@@ -19,12 +19,12 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"kuorum/internal/agent"
+	"kuorum/internal/attachment"
 	"kuorum/internal/ballast"
 	"kuorum/internal/cluster"
 	"kuorum/internal/component"
 	"kuorum/internal/history"
 	"kuorum/internal/host"
-	"kuorum/internal/hostport"
 	"kuorum/internal/keyring"
 	"kuorum/internal/loadbalancer"
 	"kuorum/internal/membership"
@@ -339,7 +339,7 @@ func (a *Agent) work(group *errgroup.Group, ctx context.Context) { //nolint:revi
 	if a.machine.Node.Role.RunsPods() && a.machine.Spec.ConnectsPods() {
 		group.Go(func() error { return a.keepCNI(ctx) })
 		background(group, ctx, func(ctx context.Context) { a.retry(ctx, "keep NetworkPolicies", a.keepPolicies) })
-		background(group, ctx, hostport.New(filepath.Join(a.options.Bundle, "bin", "portmap"), a.options.Log).Run)
+		background(group, ctx, attachment.New(filepath.Join(a.options.Bundle, "bin", "portmap"), a.options.Log).Run)
 	}
 	background(group, ctx, a.followSpec, a.finishJoin, a.renewCertificates, a.followMoves, a.takeTurns, a.keepHistory)
 	if a.member != nil {

@@ -12,10 +12,10 @@ import (
 	"syscall"
 	"time"
 
+	"kuorum/internal/attachment"
 	"kuorum/internal/cluster"
 	"kuorum/internal/component"
 	"kuorum/internal/host"
-	"kuorum/internal/hostport"
 	"kuorum/internal/nftable"
 )
 
@@ -46,19 +46,19 @@ func (c chain) rules() (int, error) { return c.table.Rules(0, c.name) }
 type writer struct {
 	name   string
 	tables map[nftable.Family]string
-	chains []string // whose rules are the same whatever pods and Services there are
+	chains map[string]int // that are the same whatever pods and Services there are, with how many rules the pinned release writes at least
 }
 
 func kubeProxy() writer {
-	return writer{"kube-proxy", map[nftable.Family]string{nftable.IP: "kube-proxy", nftable.IP6: "kube-proxy"}, []string{
-		"filter-prerouting-pre-dnat", "filter-output-pre-dnat", "filter-input", "filter-forward", "filter-output",
-		"nat-prerouting", "nat-output", "nat-postrouting", "services", "masquerading", "reject-chain",
-		"service-endpoints-check", "nodeport-endpoints-check", "cluster-ips-check", "firewall-check",
+	return writer{"kube-proxy", map[nftable.Family]string{nftable.IP: "kube-proxy", nftable.IP6: "kube-proxy"}, map[string]int{
+		"filter-prerouting-pre-dnat": 1, "filter-output-pre-dnat": 1, "filter-input": 2, "filter-forward": 2, "filter-output": 2,
+		"nat-prerouting": 1, "nat-output": 1, "nat-postrouting": 1, "services": 3, "masquerading": 2, "reject-chain": 1,
+		"service-endpoints-check": 1, "nodeport-endpoints-check": 1, "cluster-ips-check": 1, "firewall-check": 1,
 	}}
 }
 
 func flannel() writer {
-	return writer{"flannel", map[nftable.Family]string{nftable.IP: "flannel-ipv4", nftable.IP6: "flannel-ipv6"}, []string{"forward", "postrtg"}}
+	return writer{"flannel", map[nftable.Family]string{nftable.IP: "flannel-ipv4", nftable.IP6: "flannel-ipv6"}, map[string]int{"forward": 2, "postrtg": 6}}
 }
 
 // Forget removes the tables of the components, of the CNI plugins and of the agent: this machine is no node any more.
@@ -75,7 +75,7 @@ func Forget(ctx context.Context) error {
 
 // removal is the script that removes a node's tables out of a list.
 func removal(list []nftable.Table) string {
-	tables := []nftable.Table{{Family: nftable.IP, Name: hostport.Table}, {Family: nftable.IP6, Name: hostport.Table}}
+	tables := []nftable.Table{{Family: nftable.IP, Name: attachment.HostPortTable}, {Family: nftable.IP6, Name: attachment.HostPortTable}}
 	for _, w := range []writer{kubeProxy(), flannel()} {
 		for family, name := range w.tables {
 			tables = append(tables, nftable.Table{Family: family, Name: name})
@@ -271,12 +271,10 @@ type lookout struct {
 	// wrote tells whether the process that runs has written them. One that has not is going to.
 	wrote   func(context.Context, nftable.Family) bool
 	rewrite func(context.Context) error
-
-	most  map[string]int // rules that each chain was seen with
-	tries int            // in a row, after which there were fewer all the same
+	tries   int // in a row
 }
 
-// maxTries is how often a writer is told before it counts as wanting fewer rules than it had. It never wants a chain to be empty.
+// maxTries is how often in a row a writer is told for a chain that has some of its rules. Then it counts as wanting no more.
 const maxTries = 3
 
 // lookouts are for the families that pods have. kube-proxy writes all of its rules as it starts. flannel is not restarted: it would
@@ -319,11 +317,15 @@ func (t Tables) hangUpFlannel(context.Context) error {
 
 // look has the writer write its rules again if it has lost one.
 func (l *lookout) look(ctx context.Context, log *slog.Logger) {
-	if !l.short() {
+	short, empty := l.count()
+	if !short {
 		l.tries = 0
 		return
 	}
-	if !l.wrote(ctx, l.family) || !l.short() { // it may have written them just now
+	if !empty && l.tries >= maxTries || !l.wrote(ctx, l.family) {
+		return
+	}
+	if short, _ := l.count(); !short { // it has written them just now
 		return
 	}
 	log.Warn("somebody has removed rules of a component, which is to write them again", "component", l.name, "family", l.family)
@@ -331,21 +333,17 @@ func (l *lookout) look(ctx context.Context, log *slog.Logger) {
 		log.Warn("cannot have it write them, will try again", "component", l.name, "reason", err)
 		return
 	}
-	if l.tries++; l.tries == maxTries {
-		l.most, l.tries = nil, 0
+	if !empty {
+		l.tries++
 	}
 }
 
-// short tells whether a chain is surely empty, or has fewer rules than it had.
-func (l *lookout) short() (short bool) {
-	if l.most == nil {
-		l.most = map[string]int{}
-	}
-	for _, name := range l.chains {
+// count tells whether there surely is a chain with too few rules, and one with none.
+func (l *lookout) count() (short, empty bool) {
+	for name, least := range l.chains {
 		if has, err := l.rules(chainOf(l.family, l.tables[l.family], name)); err == nil {
-			l.most[name] = max(1, l.most[name], has)
-			short = short || has < l.most[name]
+			short, empty = short || has < least, empty || has == 0
 		}
 	}
-	return short
+	return short, empty
 }

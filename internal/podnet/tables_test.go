@@ -13,7 +13,7 @@ import (
 
 // sight is what one look finds of a writer.
 type sight struct {
-	rules   int  // of its chain masquerading; less than 0: the kernel does not tell
+	rules   int  // of its chain services, which is to have three; less than 0: the kernel does not tell
 	starts  bool // it has not written any yet
 	late    bool // it writes three between the look and the question whether it has
 	refuses bool // to write them again
@@ -30,7 +30,7 @@ func TestLookout(t *testing.T) {
 		sights []sight
 		told   []int // at which looks
 	}{
-		"it gets more":                   {sights: of(1, 2, 2)},
+		"somebody adds one":              {sights: of(3, 4, 3)},
 		"it has not started":             {sights: []sight{{starts: true}, {starts: true}, {rules: 3}}},
 		"it writes just now":             {sights: []sight{{late: true}, {rules: 3}}},
 		"the kernel does not tell":       {sights: of(3, -1, 3)},
@@ -38,7 +38,7 @@ func TestLookout(t *testing.T) {
 		"flushed again and again":        {sights: of(3, 0, 0, 0, 0, 0, 3), told: []int{1, 2, 3, 4, 5}},
 		"it takes long to write them":    {sights: []sight{{rules: 3}, {}, {starts: true}, {starts: true}, {rules: 3}}, told: []int{1}},
 		"one rule is deleted many times": {sights: of(3, 2, 3, 2, 3, 2, 3, 2), told: []int{1, 3, 5, 7}},
-		"it wants fewer":                 {sights: of(3, 2, 2, 2, 2, 2, 1), told: []int{1, 2, 3, 6}},
+		"it wants fewer":                 {sights: of(2, 2, 2, 2, 2, 0, 2), told: []int{0, 1, 2, 5}},
 		"it cannot be told at first":     {sights: slices.Concat(of(3), slices.Repeat([]sight{{rules: 2, refuses: true}}, 3), of(2)), told: []int{1, 2, 3, 4}},
 	} {
 		var (
@@ -49,8 +49,8 @@ func TestLookout(t *testing.T) {
 		l := lookout{writer: kubeProxy(), family: nftable.IP6}
 		l.rules = func(c chain) (int, error) {
 			switch {
-			case c != chainOf(nftable.IP6, "kube-proxy", "masquerading"):
-				return 1, nil
+			case c != chainOf(nftable.IP6, "kube-proxy", "services"):
+				return 2, nil
 			case now.rules < 0:
 				return 0, errors.New("no buffer space available")
 			}

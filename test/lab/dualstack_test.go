@@ -30,6 +30,7 @@ func TestDualStack(t *testing.T) {
 	l := ownLab(t, "dual", "-f", file)
 	l.awaitReady(t)
 	deployHello(t, l)
+	l.podsHaveMTU(t, 1500-70)
 	l.kubectl(t, "patch", "service", "hello", "-p", `{"spec":{"ipFamilyPolicy":"PreferDualStack"}}`)
 	services := strings.Fields(l.kubectl(t, "get", "service", "hello", "-o", "jsonpath={.spec.clusterIPs[*]}"))
 	near, _ := l.helloOn(t, "cp1")

@@ -240,6 +240,7 @@ func TestPodNetworkHeals(t *testing.T) {
 	for _, damage := range []string{
 		"ip link delete flannel.1",
 		"ip route flush dev flannel.1 proto boot",
+		"ip route flush root 10.244.0.0/16 scope host", // those to its own pods
 		"ip address flush dev flannel.1",
 		"ip neighbour flush dev flannel.1 nud permanent",
 		"bridge fdb show dev flannel.1 | while read mac _ to _; do bridge fdb delete $mac dev flannel.1 dst $to; done",
@@ -275,6 +276,22 @@ func TestPodNetworkHeals(t *testing.T) {
 			t.Logf("whole again after %v", time.Since(begun).Round(time.Second/10))
 		})
 	}
+}
+
+// TestPodsOutliveRestarts: no request fails, and a connection between nodes goes on, while all agents, API servers and members of etcd are killed and start again.
+func TestPodsOutliveRestarts(t *testing.T) {
+	l := threeServers(t)
+	deployHello(t, l)
+	address := l.kubectl(t, "get", "pods", "-l", "app=hello", "--field-selector=spec.nodeName=cp3", "-o", "jsonpath={.items[0].status.podIP}")
+	unharmed := l.podNetwork(t, "cp1").keep(t, address+":8080")
+	l.withoutLoss(t, "cp1", func() {
+		for _, node := range []string{"cp1", "cp2", "cp3"} {
+			l.on(t, node, "sh", "-ec", "pkill -KILL -f '^[^ ]*kuorum agent'; pkill -KILL -x kube-apiserver; pkill -KILL -x etcd")
+		}
+		unharmed(t)
+		l.awaitReady(t)
+	})
+	unharmed(t)
 }
 
 // TestPodsNeedNoControlPlane: they find and reach each other while no agent, API server or etcd does anything. A firewall that is

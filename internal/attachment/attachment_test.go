@@ -1,4 +1,4 @@
-package hostport
+package attachment
 
 import (
 	"bytes"
@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"slices"
@@ -111,6 +112,7 @@ func onMachine(t *testing.T, do func(*machine)) {
 		m.cache("b", m.dir, web, four)
 		k := New("", slog.New(slog.NewTextHandler(&m.log, nil)))
 		k.cache, k.owners, k.call = filepath.Join(m.dir, "*"), m.owners, m.call
+		k.destinations = func() ([]netip.Prefix, error) { return nil, nil } // these pods have no links
 		go k.Run(t.Context())
 		m.after(0)
 		do(m)
@@ -180,5 +182,34 @@ func TestRulesOfAPod(t *testing.T) {
 		if got := [2]int{p.rules(nftable.IP), p.rules(nftable.IP6)}; got != c.want {
 			t.Errorf("%s: %v rules, want %v", name, got, c.want)
 		}
+	}
+}
+
+// TestLostRoutesComeBack: those that are missing, each by the link of its pod, also when another fails.
+func TestLostRoutesComeBack(t *testing.T) {
+	attached := func(id, link string, addresses ...string) pod {
+		return pod{ID: id, Result: fmt.Appendf(nil, `{"interfaces":[{"name":%q},{"name":"eth0","sandbox":"/run/netns/x"}],"ips":[%s]}`, link, strings.Join(addresses, ","))}
+	}
+	var made []string
+	k := New("", slog.New(slog.DiscardHandler))
+	k.destinations = func() ([]netip.Prefix, error) {
+		return []netip.Prefix{netip.MustParsePrefix("10.244.0.0/24"), netip.MustParsePrefix("10.244.0.2/32")}, nil
+	}
+	k.route = func(link string, own, to netip.Addr) (bool, error) {
+		if made = append(made, fmt.Sprint(link, " ", own, " ", to)); link == "veth0" {
+			return false, errors.New("no memory")
+		}
+		return true, nil
+	}
+	err := k.keepRoutes([]pod{
+		attached("failing", "veth0", `{"address":"10.244.0.9/24","gateway":"10.244.0.1"}`),
+		attached("half", "veth1", four, `{"address":"fd44::2/64","gateway":"fd44::1"}`),
+		{ID: "unreadable", Result: []byte(`{"ips":7}`)},
+	})
+	if diff := cmp.Diff([]string{"veth0 10.244.0.1 10.244.0.9", "veth1 fd44::1 fd44::2"}, made); diff != "" {
+		t.Errorf("routes (-want +got):\n%s", diff)
+	}
+	if err == nil || !strings.Contains(err.Error(), "sandbox failing: no memory") {
+		t.Errorf("it says %v", err)
 	}
 }

@@ -1,4 +1,4 @@
-package hostport
+package attachment
 
 import (
 	"bytes"
@@ -21,8 +21,8 @@ import (
 // all plugins have added the pod, and removed when all have deleted it.
 const cache = "/var/lib/cni/results/kuorum-*"
 
-// Table is the name of portmap's own in nftables, in each family.
-const Table = "cni_hostport"
+// HostPortTable is the name of portmap's own in nftables, in each family.
+const HostPortTable = "cni_hostport"
 
 // pod is such a file, of the kind cniCacheV1.
 type pod struct {
@@ -46,16 +46,20 @@ type port struct {
 // odd tells that the port is bound to what is no address. The API lets that through, and portmap writes it into its script for nft as it is.
 func (p port) odd() bool { return p.HostIP != "" && net.ParseIP(p.HostIP) == nil }
 
-// cached are the pods with hostPorts, and no odd one. A file that cannot be read is being written or removed; one without its network
+// withPorts are those of the pods that have hostPorts, and no odd one.
+func withPorts(pods []pod) []pod {
+	return slices.DeleteFunc(slices.Clone(pods), func(p pod) bool {
+		return len(p.Capabilities.Ports) == 0 || slices.ContainsFunc(p.Capabilities.Ports, port.odd)
+	})
+}
+
+// cached are the pods that run. A file that cannot be read is being written or removed; one without its network
 // namespace is from before the machine started, and waits for kubelet to clear it away.
 func cached(pattern string) (pods []pod) {
 	files, _ := filepath.Glob(pattern) // it fails for a malformed pattern only
 	for _, file := range files {
 		var p pod
 		if text, err := os.ReadFile(file); err != nil || json.Unmarshal(text, &p) != nil {
-			continue
-		}
-		if ports := p.Capabilities.Ports; len(ports) == 0 || slices.ContainsFunc(ports, port.odd) {
 			continue
 		}
 		if _, err := os.Stat(p.Namespace); err == nil {
@@ -72,9 +76,7 @@ func (p pod) among(pods []pod) bool {
 // rules is how many portmap writes for the pod: where that has an address of the family, one for each port that is not bound to the other.
 func (p pod) rules(f nftable.Family) (n int) {
 	of := func(a netip.Addr) bool { return a.Is4() == (f == nftable.IP) }
-	type address struct{ Address netip.Prefix }
-	var result struct{ IPs []address }
-	if json.Unmarshal(p.Result, &result) != nil || !slices.ContainsFunc(result.IPs, func(a address) bool { return of(a.Address.Addr()) }) {
+	if !slices.ContainsFunc(p.result().IPs, func(a address) bool { return of(a.Address.Addr()) }) {
 		return 0
 	}
 	for _, port := range p.Capabilities.Ports {
@@ -87,7 +89,7 @@ func (p pod) rules(f nftable.Family) (n int) {
 
 // owners are read from the rules: portmap has the ID as their comment.
 func owners(f nftable.Family) ([]string, error) {
-	return nftable.Table{Family: f, Name: Table}.Comments(0, "hostports")
+	return nftable.Table{Family: f, Name: HostPortTable}.Comments(0, "hostports")
 }
 
 // request is what a runtime makes of the list for one plugin (CNI specification 1.0, section 3).

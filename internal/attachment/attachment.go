@@ -1,14 +1,16 @@
-// Package hostport brings the rules of pods' hostPorts back when somebody has removed them. Upstream's CNI plugin portmap
-// writes them once, as a pod starts; it is called again, as the container runtime has called it then (ADR 0075).
-package hostport
+// Package attachment brings back what the CNI plugins have made once, as a pod started, when somebody has removed it: the route to
+// the pod, and the rules of its hostPorts. For those portmap is called again, as the container runtime has called it then (ADR 0075).
+package attachment
 
 import (
 	"context"
 	"errors"
 	"log/slog"
+	"net/netip"
 	"slices"
 	"time"
 
+	"kuorum/internal/host"
 	"kuorum/internal/nftable"
 	"kuorum/internal/pause"
 )
@@ -23,6 +25,9 @@ const (
 type Keeper struct {
 	cache string
 	log   *slog.Logger
+	// These two are host.Destinations and host.RouteByLink.
+	destinations func() ([]netip.Prefix, error)
+	route        func(link string, own, to netip.Addr) (bool, error)
 	// owners has the ID of its pod for each rule of that family.
 	owners func(nftable.Family) ([]string, error)
 	call   func(ctx context.Context, command string, p pod) error
@@ -33,24 +38,27 @@ type Keeper struct {
 
 // New is the Keeper that calls the program at portmap. It touches nothing.
 func New(portmap string, log *slog.Logger) *Keeper {
-	return &Keeper{cache: cache, log: log, owners: owners, call: plugin(portmap).call, restored: map[string]pod{}}
+	return &Keeper{
+		cache: cache, log: log, destinations: host.Destinations, route: host.RouteByLink,
+		owners: owners, call: plugin(portmap).call, restored: map[string]pod{},
+	}
 }
 
 // Run looks at once and every few seconds until ctx ends. What fails is logged, and tried again.
 func (k *Keeper) Run(ctx context.Context) {
 	for more := true; more; more = pause.For(ctx, lookEvery) {
-		switch err := k.look(ctx); {
+		pods := cached(k.cache)
+		switch err := errors.Join(k.keepRoutes(pods), k.keepPorts(ctx, withPorts(pods))); {
 		case err == nil:
 			k.failed = ""
 		case err.Error() != k.failed && ctx.Err() == nil:
 			k.failed = err.Error()
-			k.log.Warn("pods may not be reached at their hostPorts, will try again", "reason", err)
+			k.log.Warn("pods may not be reached, will try again", "reason", err)
 		}
 	}
 }
 
-func (k *Keeper) look(ctx context.Context) error {
-	pods := cached(k.cache)
+func (k *Keeper) keepPorts(ctx context.Context, pods []pod) error {
 	swept := k.sweep(ctx, pods)
 	lost, err := k.lacking(pods)
 	if err != nil || len(lost) == 0 || !pause.For(ctx, ending) {
