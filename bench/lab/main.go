@@ -2,7 +2,7 @@
 // left in bin: how long `kuorum up` takes, step by step, also after a power cut, what an idle lab uses,
 // how long a server takes to join or be replaced, how long `kuorum status`
 // takes, how much its etcd writes beside a bare one, how soon pods start, how much they
-// send each other, what it takes for a failure on a busy machine, how soon a node works again after a long one, what
+// send each other, how soon their network is whole again, what it takes for a failure on a busy machine, how soon a node works again after a long one, what
 // the clients of a Service or of the API see when a node goes, and how soon a leader of Kubernetes is followed. It prints the rows of docs/benchmarks.md.
 //
 //	go run ./bench/lab up   [-n 5] [-servers 3]
@@ -13,6 +13,7 @@
 //	go run ./bench/lab write [-n 5] [-for 10s]
 //	go run ./bench/lab pods [-n 100] [-for 60s] [-rate 5] [-host-network]
 //	go run ./bench/lab overlay [-n 5] [-for 5s]
+//	go run ./bench/lab heal [-n 5] [-faults link,routes,neighbours,ruleset,ruleset-and-agent,rules,cni] [-network 'backend: wireguard']
 //	go run ./bench/lab calm [-for 30m]
 //	go run ./bench/lab outage [-n 5] [-for 60s] [-faults worker-cut,worker-freeze,server-cut,server-freeze,no-quorum]
 //	go run ./bench/lab service [-n 5] [-faults reboot,power,remove,remove-dead] [-lifecycle 'gracePeriod: 20s, toleration: 30s'] [-network 'connectTimeout: 2m']
@@ -67,7 +68,7 @@ func main() {
 
 func run(args []string) error {
 	if len(args) == 0 {
-		return fmt.Errorf("usage: up, cold, idle, change, status, write, pods, overlay, calm, outage, service, etcd-node or leader")
+		return fmt.Errorf("usage: up, cold, idle, change, status, write, pods, overlay, heal, calm, outage, service, etcd-node or leader")
 	}
 	switch args[0] { // measurements call this program so, also on machines of the lab
 	case "load":
@@ -113,6 +114,7 @@ func measure(args []string) error {
 		"write":     func() error { return b.write(*n, *length) },
 		"pods":      func() error { return b.pods(crowd{n: *n, rate: *rate, hostNetwork: *hostNetwork}, *length) },
 		"overlay":   func() error { return b.overlay(*n, *length) },
+		"heal":      func() error { return b.heal(*faults, *n, *network) },
 		"calm":      func() error { return b.calm(*length) },
 		"outage":    func() error { return b.outage(*faults, *n, *length) },
 		"service":   func() error { return b.service(*faults, *n, *lifecycle, *network) },

@@ -16,43 +16,58 @@ import (
 	"kuorum/internal/component"
 )
 
-// bridged is what people have who start flannel and the CNI plugin bridge by hand: a pod with a cable to a
-// bridge, which has the node's address for its pods.
-const bridged = `set -e
-ip link add plain type bridge
-ip address add $1.129/25 dev plain
-ip link set plain up mtu 1450
-ip netns add plain
-ip link add pod mtu 1450 type veth peer name eth0 mtu 1450 netns plain
-ip link set pod master plain up
-ip -n plain address add $1.130/25 dev eth0
-ip -n plain link set eth0 up
-ip -n plain route add default via $1.129`
+// plain makes two machines on a switch, in /run/netns, with what flannel (VXLAN, --ip-masq) and the CNI plugin bridge make for a pod on
+// each. They have nothing else: no kube-proxy, and none of our rules.
+const plain = `set -e
+ip netns add switch
+ip -n switch link add sw0 up type bridge
+for n in 1 2; do
+	other=$((3 - n))
+	ip netns add node$n
+	ip netns add pod$n
+	ip -n switch link add port$n up master sw0 type veth peer name eth0 netns node$n
+	ip -n node$n -batch - <<-END
+		address add 198.18.0.$n/24 dev eth0
+		link set eth0 up
+		link add flannel.1 address 2:0:0:0:0:$n mtu 1450 up type vxlan id 1 local 198.18.0.$n dev eth0 dstport 8472 nolearning
+		address add 10.244.$n.0/32 dev flannel.1
+		neighbour add 10.244.$other.0 lladdr 2:0:0:0:0:$other dev flannel.1 nud permanent
+		route add 10.244.$other.0/24 via 10.244.$other.0 dev flannel.1 onlink
+		link add cni0 mtu 1450 up type bridge
+		address add 10.244.$n.1/24 dev cni0
+		link add veth0 mtu 1450 up master cni0 type veth peer name eth0 mtu 1450 netns pod$n
+	END
+	bridge -n node$n fdb add 2:0:0:0:0:$other dev flannel.1 dst 198.18.0.$other
+	ip netns exec node$n sysctl -qw net.ipv4.ip_forward=1
+	ip netns exec node$n nft 'table ip flannel-ipv4 { chain postrtg { type nat hook postrouting priority srcnat
+		ip saddr 10.244.0.0/16 ip daddr != 10.244.0.0/16 masquerade fully-random; }; }'
+	ip -n pod$n -batch - <<-END
+		address add 10.244.$n.2/24 dev eth0
+		link set eth0 up
+		route add default via 10.244.$n.1
+	END
+done`
 
 // end is one end of a stream: a pod, or what stands for one.
 type end struct{ namespace, address string }
 
-// overlay compares how much one pod sends to one on another machine: kuorum's pods, and those on
-// bridges beside them, by the same overlay.
+// overlay compares how much one pod sends to one on another machine: those of a lab, and those of plain.
 func (b bench) overlay(n int, length time.Duration) error {
-	if _, err := b.kuorum("up", b.name, "--servers", "1", "--workers", "1", "--no-kubeconfig"); err != nil {
+	if err := b.upAs("{servers: 1, workers: 1}"); err != nil {
 		return err
 	}
-	var ours, theirs [2]end
-	for i, node := range []string{"cp1", "w1"} {
-		root, err := b.machine(node)
-		if err != nil {
-			return err
-		}
-		if ours[i], err = b.pod(node, root); err != nil {
-			return err
-		}
-		subnet := ours[i].address[:strings.LastIndex(ours[i].address, ".")] // pods get the first of its addresses
-		if _, err := b.kuorum("-c", b.name, "lab", "console", node, "--", "sh", "-c", bridged, "sh", subnet); err != nil {
-			return err
-		}
-		theirs[i] = end{filepath.Join(root, "run/netns/plain"), subnet + ".130"}
+	ours, err := b.pair()
+	if err != nil {
+		return err
 	}
+	if _, err := b.kuorum("-c", b.name, "lab", "console", "cp1", "--", "sh", "-c", plain); err != nil { // so they go with the lab
+		return err
+	}
+	root, err := b.machine("cp1")
+	if err != nil {
+		return err
+	}
+	theirs := [2]end{{root + "/run/netns/pod1", "10.244.1.2"}, {root + "/run/netns/pod2", "10.244.2.2"}}
 	figures := map[string][]float64{}
 	for range n {
 		one, err := stream(ours, length)
@@ -64,7 +79,7 @@ func (b bench) overlay(n int, length time.Duration) error {
 			return err
 		}
 		figures["pods of kuorum, Gbit/s"] = append(figures["pods of kuorum, Gbit/s"], one)
-		figures["pods on bridges, Gbit/s"] = append(figures["pods on bridges, Gbit/s"], other)
+		figures["plain flannel and bridge, Gbit/s"] = append(figures["plain flannel and bridge, Gbit/s"], other)
 		figures["ratio"] = append(figures["ratio"], one/other)
 	}
 	table(fmt.Sprintf("one stream of TCP between two machines, %d runs of %v", n, length), figures)
@@ -96,8 +111,20 @@ func (b bench) machine(name string) (root string, err error) {
 	return "", fmt.Errorf("the lab has no machine %s", name)
 }
 
+// pair starts a pod on cp1 and one on w1.
+func (b bench) pair() (pods [2]end, err error) {
+	if pods[0], err = b.pod("cp1"); err == nil {
+		pods[1], err = b.pod("w1")
+	}
+	return pods, err
+}
+
 // pod starts one on a node.
-func (b bench) pod(node, root string) (end, error) {
+func (b bench) pod(node string) (end, error) {
+	root, err := b.machine(node)
+	if err != nil {
+		return end{}, err
+	}
 	pod := fmt.Sprintf(`{"spec":{"nodeName":%q}}`, node)
 	for _, args := range [][]string{
 		{"run", "on-" + node, "--image=" + component.PauseImage, "--overrides=" + pod},

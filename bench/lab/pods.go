@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"os"
 	"path/filepath"
 	"slices"
 	"time"
@@ -12,13 +11,6 @@ import (
 	"kuorum/internal/component"
 	"kuorum/internal/kubeapi"
 )
-
-// crowded has one node for all pods.
-const crowded = `apiVersion: kuorum.dev/v1alpha1
-kind: Cluster
-metadata: {name: bench}
-spec: {servers: 1, kubernetes: {maxPods: 300}, network: {podPrefix: 23}}
-`
 
 // crowd is the pods of one measurement. Their image is there.
 type crowd struct {
@@ -30,16 +22,7 @@ type crowd struct {
 // pods starts a crowd on one node, and tells how long each pod takes and how much of a processor.
 // Then what the node takes while they do nothing.
 func (b bench) pods(c crowd, length time.Duration) error {
-	dir, err := os.MkdirTemp("", "kuorum-bench-")
-	if err != nil {
-		return err
-	}
-	defer func() { _ = os.RemoveAll(dir) }()
-	file := filepath.Join(dir, "cluster.yaml")
-	if err := os.WriteFile(file, []byte(crowded), 0o600); err != nil {
-		return err
-	}
-	if _, err := b.kuorum("up", b.name, "-f", file, "--no-kubeconfig"); err != nil {
+	if err := b.upAs("{servers: 1, kubernetes: {maxPods: 300}, network: {podPrefix: 23}}"); err != nil {
 		return err
 	}
 	api, err := kubeapi.New(filepath.Join(state, "labs", b.name, "admin.conf"), 10*time.Second)

@@ -49,21 +49,11 @@ func (b bench) service(names string, n int, lifecycle, network string) error {
 		return err
 	}
 	defer os.RemoveAll(dir) //nolint:errcheck // a temporary one
-	image, file := filepath.Join(dir, "hello.tar"), filepath.Join(dir, "cluster.yaml")
+	image := filepath.Join(dir, "hello.tar")
 	if out, err := exec.Command("sh", "examples/hello/build.sh", image).CombinedOutput(); err != nil {
 		return fmt.Errorf("cannot build the application: %w: %s", err, out)
 	}
-	text := fmt.Sprintf("apiVersion: kuorum.dev/v1alpha1\nkind: Cluster\nmetadata: {name: %s}\nspec:\n  workers: 1\n", b.name)
-	if lifecycle != "" {
-		text += "  kubernetes: {nodeLifecycle: {" + lifecycle + "}}\n"
-	}
-	if network != "" {
-		text += "  network: {" + network + "}\n"
-	}
-	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
-		return err
-	}
-	if _, err := b.kuorum("up", "-f", file, "--no-kubeconfig"); err != nil {
+	if err := b.upAs("{workers: 1, kubernetes: {nodeLifecycle: {" + lifecycle + "}}, network: {" + network + "}}"); err != nil {
 		return err
 	}
 	for _, l := range chosen {
