@@ -100,9 +100,27 @@ func TestCompileMeansWhatTheAPISays(t *testing.T) {
 
 func oneFamily(seed uint64) Family { return []Family{IPv4Only, IPv6}[seed%2] }
 
+// throws are a byte for each choice of the dice, so that a small change of them is a small change of the cluster. Chance does the rest.
+type throws struct {
+	chosen []byte
+	rest   rand.Source
+}
+
+func (s *throws) Uint64() uint64 {
+	if len(s.chosen) == 0 {
+		return s.rest.Uint64()
+	}
+	throw := uint64(s.chosen[0])
+	s.chosen = s.chosen[1:]
+	return throw * 0x0101010101010101 // some choices take the highest bits, some the lowest
+}
+
 func FuzzCompile(f *testing.F) {
-	f.Add(uint64(0), uint64(1))
-	f.Fuzz(func(t *testing.T, a, b uint64) { judge(t, dice{rand.New(rand.NewPCG(a, b)), oneFamily(a)}, 50) })
+	f.Add(uint64(0), []byte("the fuzzer makes pods, policies and packets of these"))
+	f.Add(uint64(1), []byte{0, 255, 128, 7, 200, 90})
+	f.Fuzz(func(t *testing.T, seed uint64, chosen []byte) {
+		judge(t, dice{rand.New(&throws{chosen, rand.NewPCG(seed, 0)}), oneFamily(seed)}, 50)
+	})
 }
 
 // TestPodOfAnUnknownNamespace: pods and namespaces come by two watches, of which one may be late.
