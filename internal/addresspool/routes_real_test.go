@@ -137,6 +137,21 @@ func (s *site) reaches(client *os.File, network, line string, nodes []int, when 
 	}
 }
 
+// moves fails unless a client has a connection again within 3 s.
+func (s *site) moves(client *os.File) {
+	s.t.Helper()
+	for begin := time.Now(); time.Since(begin) < 3*time.Second; pause.For(s.t.Context(), 10*time.Millisecond) {
+		limited, cancel := context.WithTimeout(s.t.Context(), 100*time.Millisecond)
+		conn, err := host.DialIn(limited, client, "tcp", netip.AddrPortFrom(s.local, 80).String())
+		if cancel(); err == nil {
+			s.t.Logf("%s has moved after %v", s.local, time.Since(begin).Round(time.Millisecond))
+			_ = conn.Close()
+			return
+		}
+	}
+	s.t.Errorf("%s has not moved within 3 s: it is at %v", s.local, s.holders())
+}
+
 // goOn fails unless the connections still are with that node.
 func (s *site) goOn(conns []net.Conn, node int, when string) {
 	s.t.Helper()
@@ -215,6 +230,7 @@ func localServiceAt(t *testing.T, local netip.Addr) {
 		}
 	}
 	s.nodes[holder].Cut()
+	s.moves(client)
 	s.reaches(client, "tcp", "hello", without(holder), "when the holder was dead")
 	for _, node := range without(holder) {
 		s.goOn(before[node], node, "when the holder was dead")
