@@ -157,9 +157,9 @@ func processReady(path string) func(context.Context) error {
 	}
 }
 
-// ProxySynced tells whether the kube-proxy that runs here has written its rules of IPv4, or of IPv6; false if it does not
+// ProxySynced tells whether the kube-proxy that runs here has written its rules of a family, "IPv4" or "IPv6"; false if it does not
 // say. Its health would not tell: it is well from before its first try. It blocks until that answers, or ctx ends.
-func ProxySynced(ctx context.Context, ipv6 bool) bool {
+func ProxySynced(ctx context.Context, family string) bool {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, fmt.Sprintf("http://127.0.0.1:%d/metrics", portProxyMetrics), nil)
 	if err != nil {
 		return false
@@ -169,10 +169,7 @@ func ProxySynced(ctx context.Context, ipv6 bool) bool {
 		return false
 	}
 	defer resp.Body.Close()
-	series := `kubeproxy_sync_proxy_rules_last_timestamp_seconds{ip_family="IPv4"} `
-	if ipv6 {
-		series = strings.Replace(series, "IPv4", "IPv6", 1)
-	}
+	series := fmt.Sprintf("kubeproxy_sync_proxy_rules_last_timestamp_seconds{ip_family=%q} ", family)
 	for lines := bufio.NewScanner(resp.Body); lines.Scan(); {
 		if at, is := strings.CutPrefix(lines.Text(), series); is {
 			return at != "0"

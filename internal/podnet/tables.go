@@ -296,7 +296,7 @@ func (t Tables) lookouts() (all []*lookout) {
 func proxyWrote(ctx context.Context, f nftable.Family) bool {
 	limited, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
-	return component.ProxySynced(limited, f == nftable.IP6)
+	return component.ProxySynced(limited, map[nftable.Family]string{nftable.IP: "IPv4", nftable.IP6: "IPv6"}[f])
 }
 
 // flannelWrote: it writes them as it starts once it has a subnet, and would die of the signal in its first moment.
