@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"log/slog"
 	"net"
@@ -15,12 +14,13 @@ import (
 
 	"github.com/google/go-containerregistry/pkg/name"
 	blobs "github.com/google/go-containerregistry/pkg/registry"
+	v1 "github.com/google/go-containerregistry/pkg/v1"
 	"github.com/google/go-containerregistry/pkg/v1/remote"
 )
 
 // build makes the suite, its runner and the images' programs, all of the versions in go.mod.
 func (p place) build(ctx context.Context) error {
-	for _, packages := range [][]string{shell(), tools()} {
+	for _, packages := range packageLists() {
 		if err := fetch(ctx, p.packages(), packages); err != nil {
 			return err
 		}
@@ -75,17 +75,21 @@ func (p place) kubernetes(ctx context.Context, format string) (string, error) {
 	return strings.TrimSpace(string(out)), nil
 }
 
-// kitchen is one in which nothing is made yet.
+// kitchen has the layers of earlier runs on its shelf.
 func (p place) kitchen(ctx context.Context) (*kitchen, error) {
 	source, err := p.kubernetes(ctx, "{{.Dir}}")
 	if err != nil {
 		return nil, err
 	}
-	k := &kitchen{
-		sources: []string{p.bin, filepath.Join(p.top, "build", "bundle", "bin"), filepath.Join(source, "test", "images")},
-		debs:    p.packages(), blobs: filepath.Join(p.dir, "blobs"), bases: map[string]*layer{},
+	recipes, err := readRecipes(os.DirFS(filepath.Join(p.module, "recipes")))
+	if err != nil {
+		return nil, err
 	}
-	return k, errors.Join(os.RemoveAll(k.blobs), os.MkdirAll(k.blobs, 0o755))
+	self, err := os.Executable()
+	return &kitchen{
+		recipes: recipes, sources: []string{p.bin, filepath.Join(p.top, "build", "bundle", "bin"), filepath.Join(source, "test", "images")},
+		debs: p.packages(), cook: self, shelf: shelf{dir: filepath.Join(p.dir, "blobs"), used: map[string]*layer{}},
+	}, err
 }
 
 // serveImages makes all images and serves them to the lab until ctx ends.
@@ -94,27 +98,34 @@ func (p place) serveImages(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	made := map[string]v1.Image{}
+	for _, r := range k.recipes {
+		image, err := k.image(ctx, r)
+		if err != nil {
+			return fmt.Errorf("cannot make %s: %w", r.Names[0], err)
+		}
+		for _, called := range r.Names {
+			made[called] = image
+		}
+	}
+	if err := k.shelf.sweep(); err != nil { // before the registry puts the images' configurations there
+		return fmt.Errorf("cannot remove the layers of earlier images: %w", err)
+	}
 	listener, err := (&net.ListenConfig{}).Listen(ctx, "tcp", registry)
 	if err != nil {
 		return err
 	}
-	images := blobs.New(blobs.WithBlobHandler(blobs.NewDiskBlobHandler(k.blobs)), blobs.Logger(slog.NewLogLogger(slog.DiscardHandler, slog.LevelInfo)))
+	images := blobs.New(blobs.WithBlobHandler(blobs.NewDiskBlobHandler(k.shelf.dir)), blobs.Logger(slog.NewLogLogger(slog.DiscardHandler, slog.LevelInfo)))
 	server := &http.Server{Handler: images, ReadHeaderTimeout: time.Minute}
 	context.AfterFunc(ctx, func() { _ = server.Close() })
 	go func() { _ = server.Serve(listener) }() // until it is closed
-	for _, r := range recipes() {
-		image, err := k.image(ctx, r)
+	for called, image := range made {
+		tag, err := name.NewTag(registry+"/"+called, name.Insecure)
 		if err != nil {
-			return fmt.Errorf("cannot make %s: %w", r.names[0], err)
+			return err
 		}
-		for _, called := range r.names {
-			tag, err := name.NewTag(registry+"/"+called, name.Insecure)
-			if err != nil {
-				return err
-			}
-			if err := remote.Write(tag, image, remote.WithContext(ctx)); err != nil {
-				return fmt.Errorf("cannot serve %s: %w", called, err)
-			}
+		if err := remote.Write(tag, image, remote.WithContext(ctx)); err != nil {
+			return fmt.Errorf("cannot serve %s: %w", called, err)
 		}
 	}
 	return nil

@@ -20,7 +20,6 @@ import (
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 	"github.com/google/go-containerregistry/pkg/v1/empty"
 	"github.com/google/go-containerregistry/pkg/v1/mutate"
-	"github.com/google/go-containerregistry/pkg/v1/types"
 )
 
 // settings are what scripts of Debian's base system would write. The accounts are those that the
@@ -33,34 +32,56 @@ var settings = map[string]string{
 
 // kitchen is where images are made.
 type kitchen struct {
-	sources []string          // directories of recipes' files
-	debs    string            // packages that were fetched
-	blobs   string            // layers, named by their digests as the registry wants them
-	bases   map[string]*layer // of packages
+	recipes map[string]recipe
+	sources []string // directories of recipes' files
+	debs    string   // packages that were fetched
+	cook    string   // this program, which is an ingredient of every layer
+	shelf   shelf
 }
 
-// image is that of r.
-func (k *kitchen) image(ctx context.Context, r recipe) (v1.Image, error) {
-	var layers []v1.Layer
-	if len(r.packages) > 0 {
-		base, err := k.base(ctx, r.packages)
+// layers are those of r, from the lowest.
+func (k *kitchen) layers(ctx context.Context, r recipe) (layers []v1.Layer, err error) {
+	if r.Above != "" {
+		if layers, err = k.layers(ctx, k.recipes[r.Above]); err != nil {
+			return nil, err
+		}
+	}
+	if r.Packages != "" {
+		base, err := k.base(ctx, packageLists()[r.Packages])
 		if err != nil {
 			return nil, err
 		}
 		layers = append(layers, base)
 	}
-	if len(r.files) > 0 {
-		top, err := k.layer(func(w *tar.Writer) error { return k.put(w, r.files) })
+	if len(r.Files) == 0 {
+		return layers, nil
+	}
+	ingredients := []string{k.cook}
+	for _, f := range r.Files {
+		if f.From == "" {
+			continue
+		}
+		source, err := k.find(f.From)
 		if err != nil {
 			return nil, err
 		}
-		layers = append(layers, top)
+		ingredients = append(ingredients, source)
+	}
+	top, err := k.shelf.layer(fmt.Sprintf("%#v", r.Files), ingredients, func(w *tar.Writer) error { return k.put(w, r.Files) })
+	return append(layers, top), err
+}
+
+// image is that of r.
+func (k *kitchen) image(ctx context.Context, r recipe) (v1.Image, error) {
+	layers, err := k.layers(ctx, r)
+	if err != nil {
+		return nil, err
 	}
 	image, err := mutate.AppendLayers(empty.Image, layers...)
 	if err != nil {
 		return nil, err
 	}
-	config := v1.ConfigFile{Architecture: "amd64", OS: "linux", Config: r.config}
+	config := v1.ConfigFile{Architecture: "amd64", OS: "linux", Config: r.Config}
 	config.Config.Env = []string{"PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"}
 	file, err := image.ConfigFile()
 	if err != nil {
@@ -73,14 +94,14 @@ func (k *kitchen) image(ctx context.Context, r recipe) (v1.Image, error) {
 // put adds a recipe's own files.
 func (k *kitchen) put(w *tar.Writer, files []file) error {
 	for _, f := range files {
-		head := &tar.Header{Name: f.to, Linkname: f.target, Typeflag: tar.TypeSymlink, Mode: 0o777}
+		head := &tar.Header{Name: f.To, Linkname: f.Target, Typeflag: tar.TypeSymlink, Mode: 0o777}
 		var content []byte
-		if f.target == "" {
+		if f.Target == "" {
 			var err error
 			if content, err = k.content(f); err != nil {
 				return err
 			}
-			head = &tar.Header{Name: f.to, Typeflag: tar.TypeReg, Mode: f.mode, Size: int64(len(content))}
+			head = &tar.Header{Name: f.To, Typeflag: tar.TypeReg, Mode: f.Mode, Size: int64(len(content))}
 			if head.Mode == 0 {
 				head.Mode = 0o755
 			}
@@ -94,17 +115,24 @@ func (k *kitchen) put(w *tar.Writer, files []file) error {
 
 // content is what is in f, which is no link.
 func (k *kitchen) content(f file) ([]byte, error) {
-	if f.text != "" {
-		return []byte(f.text), nil
+	if f.Text != "" {
+		return []byte(f.Text), nil
 	}
-	at := slices.IndexFunc(k.sources, func(dir string) bool {
-		info, err := os.Stat(filepath.Join(dir, f.from))
-		return err == nil && info.Mode().IsRegular()
-	})
-	if at < 0 {
-		return nil, fmt.Errorf("cannot find %s in %v", f.from, k.sources)
+	source, err := k.find(f.From)
+	if err != nil {
+		return nil, err
 	}
-	return os.ReadFile(filepath.Join(k.sources[at], f.from))
+	return os.ReadFile(source)
+}
+
+// find is the path of a file in the first of the sources that has it.
+func (k *kitchen) find(name string) (string, error) {
+	for _, dir := range k.sources {
+		if info, err := os.Stat(filepath.Join(dir, name)); err == nil && info.Mode().IsRegular() {
+			return filepath.Join(dir, name), nil
+		}
+	}
+	return "", fmt.Errorf("cannot find %s in %v", name, k.sources)
 }
 
 func add(w *tar.Writer, head *tar.Header, content io.Reader) error {
@@ -118,15 +146,11 @@ func add(w *tar.Writer, head *tar.Header, content io.Reader) error {
 // base is a root file system of packages and of all that they depend on. Their scripts
 // are not run: links and accounts are all that is missing then.
 func (k *kitchen) base(ctx context.Context, packages []string) (*layer, error) {
-	key := strings.Join(packages, " ")
-	if have := k.bases[key]; have != nil {
-		return have, nil
-	}
 	debs, err := filepath.Glob(filepath.Join(packagesDir(k.debs, packages), "*.deb"))
 	if err != nil || len(debs) == 0 {
 		return nil, errors.Join(errors.New("its packages were not fetched"), err)
 	}
-	made, err := k.layer(func(w *tar.Writer) error {
+	return k.shelf.layer("packages", append([]string{k.cook}, debs...), func(w *tar.Writer) error {
 		there := map[string]bool{}
 		for _, deb := range debs {
 			if err := unpack(ctx, deb, w, there); err != nil {
@@ -135,10 +159,6 @@ func (k *kitchen) base(ctx context.Context, packages []string) (*layer, error) {
 		}
 		return furnish(ctx, w, there)
 	})
-	if err == nil {
-		k.bases[key] = made
-	}
-	return made, err
 }
 
 // packagesDir has packages and all that they depend on.
@@ -248,43 +268,4 @@ func furnish(ctx context.Context, w *tar.Writer, there map[string]bool) error {
 		}
 	}
 	return nil
-}
-
-// layer is an archive on the disk that is served as it is: on one machine compression
-// costs more than it saves.
-type layer struct {
-	path   string
-	digest v1.Hash
-	size   int64
-}
-
-func (l *layer) Digest() (v1.Hash, error)             { return l.digest, nil }
-func (l *layer) DiffID() (v1.Hash, error)             { return l.digest, nil }
-func (l *layer) Compressed() (io.ReadCloser, error)   { return os.Open(l.path) }
-func (l *layer) Uncompressed() (io.ReadCloser, error) { return os.Open(l.path) }
-func (l *layer) Size() (int64, error)                 { return l.size, nil }
-func (l *layer) MediaType() (types.MediaType, error)  { return types.DockerUncompressedLayer, nil }
-
-// layer writes an archive to where the registry finds it.
-func (k *kitchen) layer(fill func(*tar.Writer) error) (*layer, error) {
-	f, err := os.CreateTemp(k.blobs, "new-")
-	if err != nil {
-		return nil, err
-	}
-	defer f.Close()
-	sum := sha256.New()
-	w := tar.NewWriter(io.MultiWriter(f, sum))
-	if err := errors.Join(fill(w), w.Close()); err != nil {
-		return nil, errors.Join(err, os.Remove(f.Name()))
-	}
-	info, err := f.Stat()
-	if err != nil {
-		return nil, err
-	}
-	digest := v1.Hash{Algorithm: "sha256", Hex: hex.EncodeToString(sum.Sum(nil))}
-	to := filepath.Join(k.blobs, digest.Algorithm, digest.Hex)
-	if err := os.MkdirAll(filepath.Dir(to), 0o755); err != nil {
-		return nil, err
-	}
-	return &layer{path: to, digest: digest, size: info.Size()}, os.Rename(f.Name(), to)
 }

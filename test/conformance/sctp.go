@@ -22,8 +22,8 @@ func (p place) runEmulated(ctx context.Context, o options) error {
 	if err != nil {
 		return err
 	}
-	archive := filepath.Join(k.blobs, "agnhost.tar")
-	if err := k.save(ctx, recipes()[0], archive); err != nil {
+	archive := filepath.Join(k.shelf.dir, "agnhost.tar")
+	if err := k.save(ctx, k.recipes["agnhost"], archive); err != nil {
 		return err
 	}
 	start := time.Now()
@@ -40,9 +40,9 @@ func (p place) runEmulated(ctx context.Context, o options) error {
 func (k *kitchen) save(ctx context.Context, r recipe, file string) error {
 	image, err := k.image(ctx, r)
 	if err != nil {
-		return fmt.Errorf("cannot make %s: %w", r.names[0], err)
+		return fmt.Errorf("cannot make %s: %w", r.Names[0], err)
 	}
-	tag, err := name.NewTag("registry.k8s.io/" + r.names[0])
+	tag, err := name.NewTag("registry.k8s.io/" + r.Names[0])
 	if err != nil {
 		return err
 	}

@@ -109,7 +109,7 @@ func (p place) verdict(o options, chosen outcomes, left error) error {
 		return failedSpecs{n, p.results, left}
 	}
 	for _, name := range slices.Sorted(maps.Keys(chosen)) {
-		if chosen[name] == skipped && (o.smoke || o.disruptive || o.sctp || strings.Contains(name, "[Conformance]")) {
+		if chosen[name] == skipped && (o.smoke || o.disruptive || o.sctp || o.network != "" || strings.Contains(name, "[Conformance]")) {
 			return fmt.Errorf("%q must pass, and has skipped itself: its reason is in %s", name, p.results)
 		}
 	}

@@ -105,6 +105,7 @@ func TestVerdict(t *testing.T) {
 		onStage(t, func(s stage) { s.expect(options{}, script, want) })
 	}
 	onStage(t, func(s stage) { s.expect(options{disruptive: true}, "ends a; ends b SKIPPED", "must pass") })
+	onStage(t, func(s stage) { s.expect(options{network: "vxlan"}, "ends a; ends b SKIPPED", "must pass") })
 }
 
 func TestResumeDoesNotForgiveALeak(t *testing.T) {
