@@ -171,7 +171,9 @@ func (k *Keeper) keep(ctx context.Context) {
 	var following sync.WaitGroup
 	defer following.Wait()
 	defer k.telling.Wait()
-	k.checkpoint.inherit()
+	if k.checkpoint.inherit(); k.checkpoint.inherited != nil {
+		k.taken = k.checkpoint.inherited.Policies
+	}
 	defer k.checkpoint.save()
 	following.Go(func() { follow(ctx, k, nodePath(k.Node), &k.ranges, readRanges) })
 	following.Go(func() { follow(ctx, k, policiesPath, &k.policies, readPolicy) })

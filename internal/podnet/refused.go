@@ -8,6 +8,7 @@ import (
 	"reflect"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"kuorum/internal/kubeapi"
@@ -19,6 +20,7 @@ import (
 type refusal struct {
 	policy *netpolicy.Policy
 	why    error
+	joint  bool // it would take it alone
 }
 
 // tellPatience is with the API, for an Event that nobody waits for.
@@ -59,7 +61,7 @@ func (k *Keeper) load(ctx context.Context, w netpolicy.World) error {
 		}
 		for _, p := range w.Policies {
 			if len(p.Spec.Ingress)+len(p.Spec.Egress) > 0 && suspect(p) {
-				refused[keyOf(p)] = refusal{&p, why}
+				refused[keyOf(p)] = refusal{policy: &p, why: why, joint: true}
 			}
 		}
 		shutAmong(w, refused)
@@ -110,7 +112,7 @@ func (k *Keeper) blame(ctx context.Context, w netpolicy.World) map[kubeapi.Key]r
 	}
 	if len(w.Policies) == 1 {
 		p := w.Policies[0]
-		all[keyOf(p)] = refusal{&p, why}
+		all[keyOf(p)] = refusal{policy: &p, why: why}
 		return all
 	}
 	for half := range slices.Chunk(w.Policies, (len(w.Policies)+1)/2) {
@@ -128,7 +130,7 @@ func (k *Keeper) refuse(ctx context.Context, refused map[kubeapi.Key]refusal) {
 		now := k.policies.Known[which]
 		same := reflect.DeepEqual(now, r.policy)
 		if same {
-			k.refused[which] = refusal{now, r.why}
+			k.refused[which] = refusal{now, r.why, r.joint}
 		}
 		k.mu.Unlock()
 		if same {
@@ -148,9 +150,16 @@ func (k *Keeper) reconsider(ctx context.Context) {
 	if !known {
 		return
 	}
+	for i, p := range w.Policies {
+		if r := refused[keyOf(p)]; r.joint {
+			w.Policies[i] = *r.policy
+		}
+	}
+	together := sync.OnceValue(func() error { return k.kernel.try(w) })
 	for which, r := range refused {
-		w.Policies = []netpolicy.Policy{*r.policy}
-		if ctx.Err() != nil || k.kernel.try(w) != nil {
+		alone := w
+		alone.Policies = []netpolicy.Policy{*r.policy}
+		if ctx.Err() != nil || r.joint && together() != nil || !r.joint && k.kernel.try(alone) != nil {
 			continue
 		}
 		k.mu.Lock()

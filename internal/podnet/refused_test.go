@@ -1,6 +1,7 @@
 package podnet
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"strings"
@@ -177,7 +178,8 @@ func TestPoliciesThatAreTooMuchTogether(t *testing.T) {
 			defer m.mu.Unlock()
 			m.room = n
 		}
-		keep(t, k)
+		first, end := context.WithCancel(t.Context())
+		go k.keep(first)
 		soon()
 		c.put(inbound("c", 3))
 		for range 2 { // also when it has been tried again
@@ -193,6 +195,23 @@ func TestPoliciesThatAreTooMuchTogether(t *testing.T) {
 			}
 			<-time.After(reconsiderEvery)
 		}
+		tries := m.tries
+		<-time.After(reconsiderEvery)
+		if m.tries > tries+1 {
+			t.Errorf("it takes %d tries in a minute to see that there is no room yet", m.tries-tries)
+		}
+
+		end()
+		synctest.Wait()
+		next := New(k.Config)
+		next.kernel, next.forget = &table[netpolicy.Rules]{loader: m}, m.forget
+		k = next
+		keep(t, k)
+		soon()
+		soon()
+		rules("a", "dport 1 accept") // the next agent knows which came last
+		rules("c", "")
+
 		room(1)
 		c.remove(newPod("c", "c", "here", ""))
 		soon()

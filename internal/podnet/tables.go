@@ -293,10 +293,11 @@ func (t Tables) lookouts() (all []*lookout) {
 	return all
 }
 
+// proxyWrote is false without the API too: a new kube-proxy would write nothing then, and not even tell its health.
 func proxyWrote(ctx context.Context, f nftable.Family) bool {
 	limited, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
-	return component.ProxySynced(limited, map[nftable.Family]string{nftable.IP: "IPv4", nftable.IP6: "IPv6"}[f])
+	return component.APIReached()(limited) == nil && component.ProxySynced(limited, map[nftable.Family]string{nftable.IP: "IPv4", nftable.IP6: "IPv6"}[f])
 }
 
 // flannelWrote: it writes them as it starts once it has a subnet, and would die of the signal in its first moment.
