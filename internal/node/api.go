@@ -3,7 +3,6 @@ package node
 import (
 	"context"
 	"crypto/tls"
-	"encoding/json"
 	"fmt"
 	"log/slog"
 	"net"
@@ -108,14 +107,14 @@ func (a *Agent) makeWay(ctx context.Context) {
 func (a *Agent) membersAPI() http.Handler {
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /v1/health", func(w http.ResponseWriter, _ *http.Request) {
-		writeJSON(w, map[string]bool{"ok": true})
+		agent.WriteJSON(w, map[string]bool{"ok": true})
 	})
 	mux.HandleFunc("GET "+agent.StatusPath, func(w http.ResponseWriter, r *http.Request) {
-		writeJSON(w, a.Status(r.Context()))
+		agent.WriteJSON(w, a.Status(r.Context()))
 	})
 	mux.HandleFunc("POST "+membership.LeavePath, func(w http.ResponseWriter, r *http.Request) {
 		if err := a.commands(r); err != nil {
-			refuse(w, err)
+			agent.WriteRefusal(w, err)
 			return
 		}
 		answer(w, nothing{})
@@ -124,12 +123,12 @@ func (a *Agent) membersAPI() http.Handler {
 	})
 	mux.HandleFunc("POST "+relocation.MovePath, a.move)
 	if a.vip != nil {
-		mux.HandleFunc("POST "+membership.LookPath, serve(a.lookNow))
-		mux.HandleFunc("POST "+lease.MovePath, serve(a.moveAddress))
-		mux.HandleFunc("POST "+lease.StandbyPath, serve(a.moveAddress))
+		mux.HandleFunc("POST "+membership.LookPath, agent.Handle(a.lookNow))
+		mux.HandleFunc("POST "+lease.MovePath, agent.Handle(a.moveAddress))
+		mux.HandleFunc("POST "+lease.StandbyPath, agent.Handle(a.moveAddress))
 	}
 	if a.server != nil || a.member != nil || a.vip != nil {
-		mux.HandleFunc("GET "+history.Path, serve(a.tellHistory))
+		mux.HandleFunc("GET "+history.Path, agent.Handle(a.tellHistory))
 	}
 	a.keysAPI(mux)
 	if a.machine.Node.Role.RunsPods() {
@@ -137,21 +136,21 @@ func (a *Agent) membersAPI() http.Handler {
 		mux.HandleFunc("POST "+lull.Path, a.beginLull(balancerControl))
 	}
 	if a.server != nil {
-		mux.HandleFunc("GET "+apiservice.Path, serve(func(r *http.Request, _ nothing) (apiservice.View, error) {
+		mux.HandleFunc("GET "+apiservice.Path, agent.Handle(func(r *http.Request, _ nothing) (apiservice.View, error) {
 			return a.server.service.View(r.Context())
 		}))
 		more := http.NewServeMux()
 		a.server.memberAPI(more)
-		more.HandleFunc("POST "+membership.RenewPath, serve(a.renewOther))
-		more.HandleFunc("POST "+lease.MovePath, serve(a.moveLeader))
-		more.HandleFunc("POST "+lease.StandbyPath, serve(a.restartStandby))
+		more.HandleFunc("POST "+membership.RenewPath, agent.Handle(a.renewOther))
+		more.HandleFunc("POST "+lease.MovePath, agent.Handle(a.moveLeader))
+		more.HandleFunc("POST "+lease.StandbyPath, agent.Handle(a.restartStandby))
 		mux.Handle("/", a.server.owned(more))
 	}
 	if a.member != nil {
-		mux.HandleFunc("GET "+membership.MarksPath, serve(func(r *http.Request, _ nothing) ([]datadir.Mark, error) {
+		mux.HandleFunc("GET "+membership.MarksPath, agent.Handle(func(r *http.Request, _ nothing) ([]datadir.Mark, error) {
 			return membership.NewRegister(a.member.etcd).Marks(r.Context())
 		}))
-		mux.HandleFunc("POST "+membership.RebuildPath, serve(func(r *http.Request, _ nothing) (nothing, error) {
+		mux.HandleFunc("POST "+membership.RebuildPath, agent.Handle(func(r *http.Request, _ nothing) (nothing, error) {
 			if err := a.mayRebuild(r); err != nil {
 				return nothing{}, err
 			}
@@ -194,7 +193,7 @@ func (a *Agent) fromServer(r *http.Request) bool {
 // answer answers a command that ends this agent, before the connection is
 // closed, or the caller would take it for a failure.
 func answer(w http.ResponseWriter, value any) {
-	writeJSON(w, value)
+	agent.WriteJSON(w, value)
 	_ = http.NewResponseController(w).Flush()
 }
 
@@ -209,11 +208,6 @@ func membersOnly(next http.Handler) http.Handler {
 		}
 		next.ServeHTTP(w, r)
 	})
-}
-
-func writeJSON(w http.ResponseWriter, value any) {
-	w.Header().Set("Content-Type", "application/json")
-	_ = json.NewEncoder(w).Encode(value) // the caller has gone: nobody to tell
 }
 
 // agentTLS reads the agent's certificate, and the authorities that it trusts,
@@ -277,7 +271,7 @@ const awayFor = 15 * time.Second
 // of Services. What needs the balancer comes first: the pods leave their Services and end, and what leads here is handed over.
 // kubelet comes back later than the balancer, once stays is nil: that of a removed node would register it anew.
 func (a *Agent) withdraw(ctx context.Context, away time.Duration, stays func(context.Context) error) http.HandlerFunc {
-	return serve(func(r *http.Request, _ nothing) (nothing, error) {
+	return agent.Handle(func(r *http.Request, _ nothing) (nothing, error) {
 		if err := a.mayMoveLeads(r); err != nil {
 			return nothing{}, err
 		}
@@ -321,7 +315,7 @@ func (a *Agent) stays(ctx context.Context) error {
 
 // prepareStop answers shutdown.Path until ctx ends, which is when the agent does. If no stop has followed within that time the pods come back.
 func (a *Agent) prepareStop(ctx context.Context, within time.Duration) http.HandlerFunc {
-	return serve(func(r *http.Request, _ nothing) (nothing, error) {
+	return agent.Handle(func(r *http.Request, _ nothing) (nothing, error) {
 		if err := a.mayMoveLeads(r); err != nil {
 			return nothing{}, err
 		}

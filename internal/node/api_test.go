@@ -54,7 +54,7 @@ func TestMembersOnly(t *testing.T) {
 	var reached atomic.Int32
 	server := httptest.NewUnstartedServer(membersOnly(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		reached.Add(1)
-		writeJSON(w, true)
+		agent.WriteJSON(w, true)
 	})))
 	if server.TLS, err = pki.ServerTLS(set.Agents.Pair().Cert, own); err != nil {
 		t.Fatal(err)

@@ -232,7 +232,7 @@ func lookAround(t *testing.T, how map[string]string) (*Agent, error) {
 	r := &routes{spec: with, set: set}
 	ways := r.ways(t, how, func(server string) http.Handler {
 		mux := http.NewServeMux()
-		mux.HandleFunc("GET "+membership.SpecPath, serve(func(*http.Request, nothing) (*cluster.Spec, error) {
+		mux.HandleFunc("GET "+membership.SpecPath, agent.Handle(func(*http.Request, nothing) (*cluster.Spec, error) {
 			if how[server] == "no quorum" {
 				return nil, &cluster.Problem{What: "no quorum", Exit: cluster.ExitNoQuorum}
 			}

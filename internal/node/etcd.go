@@ -266,7 +266,7 @@ func (s *server) owned(next http.Handler) http.Handler {
 	}
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if err := s.external.known(); err != nil {
-			refuse(w, err)
+			agent.WriteRefusal(w, err)
 			return
 		}
 		next.ServeHTTP(w, r)

@@ -48,13 +48,13 @@ func TestAskSpec(t *testing.T) {
 	var says atomic.Pointer[cluster.Spec]
 	var gone atomic.Int32
 	mux := http.NewServeMux()
-	mux.HandleFunc("GET "+membership.GonePath, serve(func(r *http.Request, _ nothing) (int32, error) {
+	mux.HandleFunc("GET "+membership.GonePath, agent.Handle(func(r *http.Request, _ nothing) (int32, error) {
 		if r.URL.Query().Get("name") != "w1" {
 			return -1, nil
 		}
 		return gone.Load(), nil
 	}))
-	mux.HandleFunc("GET "+membership.SpecPath, serve(func(*http.Request, nothing) (*cluster.Spec, error) {
+	mux.HandleFunc("GET "+membership.SpecPath, agent.Handle(func(*http.Request, nothing) (*cluster.Spec, error) {
 		if s := says.Load(); s != nil {
 			return s, nil
 		}

@@ -13,6 +13,7 @@ import (
 	"syscall"
 	"time"
 
+	"kuorum/internal/agent"
 	"kuorum/internal/apiservice"
 	"kuorum/internal/cluster"
 	"kuorum/internal/component"
@@ -246,7 +247,7 @@ func (a *Agent) yieldAPI(ctx context.Context) {
 
 // partFrom answers apiservice.PartPath.
 func (a *Agent) partFrom(balancer endpoint.Control) http.HandlerFunc {
-	return serve(func(r *http.Request, in apiservice.Parting) (nothing, error) {
+	return agent.Handle(func(r *http.Request, in apiservice.Parting) (nothing, error) {
 		if err := a.mayMoveLeads(r); err != nil {
 			return nothing{}, err
 		}
@@ -353,7 +354,7 @@ const clientsPath = "/v1/vip/clients"
 // tellClients answers other servers until ctx ends, which is when the agent does:
 // nobody waits for those who wait for news.
 func (a *Agent) tellClients(ctx context.Context, balancer endpoint.Control) http.HandlerFunc {
-	return serve(func(r *http.Request, _ nothing) (tickle.List, error) {
+	return agent.Handle(func(r *http.Request, _ nothing) (tickle.List, error) {
 		if err := a.mayMoveLeads(r); err != nil {
 			return tickle.List{}, err
 		}

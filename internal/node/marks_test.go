@@ -93,7 +93,7 @@ func askOthers(t *testing.T, how map[string]string, marks, want []datadir.Mark, 
 	r := &routes{spec: spec, set: set}
 	ways := r.ways(t, how, func(server string) http.Handler {
 		mux := http.NewServeMux()
-		mux.HandleFunc("GET "+membership.MarksPath, serve(func(*http.Request, nothing) ([]datadir.Mark, error) {
+		mux.HandleFunc("GET "+membership.MarksPath, agent.Handle(func(*http.Request, nothing) ([]datadir.Mark, error) {
 			if how[server] == "no etcd" {
 				return nil, errors.New("cannot read /kuorum/marks/ in etcd")
 			}

@@ -2,7 +2,6 @@ package node
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"net/http"
@@ -21,7 +20,6 @@ import (
 
 // What a caller may send, in bytes. A machine that joins is a stranger, and needs about a kilobyte for each of its few certificates.
 const (
-	maxRequest  = 1 << 20
 	maxStranger = 32 << 10
 )
 
@@ -30,10 +28,10 @@ func (s *server) joinAPI(mux *http.ServeMux) {
 	handle := func(path string, h http.Handler) {
 		mux.Handle("POST "+path, http.MaxBytesHandler(s.owned(h), maxStranger))
 	}
-	handle(membership.CheckPath, serve(func(r *http.Request, in membership.Request) (membership.Plan, error) {
+	handle(membership.CheckPath, agent.Handle(func(r *http.Request, in membership.Request) (membership.Plan, error) {
 		return s.members.Check(r.Context(), in)
 	}))
-	handle(membership.JoinPath, serve(func(r *http.Request, in membership.Request) (membership.Admission, error) {
+	handle(membership.JoinPath, agent.Handle(func(r *http.Request, in membership.Request) (membership.Admission, error) {
 		if err := s.members.Register.Invited(r.Context(), in); err != nil {
 			return membership.Admission{}, err
 		}
@@ -41,7 +39,7 @@ func (s *server) joinAPI(mux *http.ServeMux) {
 		defer s.joins.Add(-1)
 		return s.members.Join(r.Context(), in)
 	}))
-	handle(membership.CancelPath, serve(func(r *http.Request, in membership.Request) (nothing, error) {
+	handle(membership.CancelPath, agent.Handle(func(r *http.Request, in membership.Request) (nothing, error) {
 		return nothing{}, s.members.Cancel(r.Context(), in)
 	}))
 }
@@ -52,13 +50,13 @@ type nothing struct{}
 // memberAPI is for nodes and administrators. A node that is no server may only
 // speak for itself.
 func (s *server) memberAPI(mux *http.ServeMux) {
-	mux.HandleFunc("GET "+membership.SpecPath, serve(func(r *http.Request, _ nothing) (*cluster.Spec, error) {
+	mux.HandleFunc("GET "+membership.SpecPath, agent.Handle(func(r *http.Request, _ nothing) (*cluster.Spec, error) {
 		return s.members.Register.Spec(r.Context())
 	}))
-	mux.HandleFunc("GET "+membership.GonePath, serve(func(r *http.Request, _ nothing) (int, error) {
+	mux.HandleFunc("GET "+membership.GonePath, agent.Handle(func(r *http.Request, _ nothing) (int, error) {
 		return s.members.Register.Gone(r.Context(), membership.RemovalOf(r.URL.Query()).Name)
 	}))
-	mux.HandleFunc("POST "+membership.ProgressPath, serve(func(r *http.Request, in membership.Report) (membership.Progress, error) {
+	mux.HandleFunc("POST "+membership.ProgressPath, agent.Handle(func(r *http.Request, in membership.Report) (membership.Progress, error) {
 		if err := s.speaksFor(r, in.Name); err != nil {
 			return membership.Progress{}, err
 		}
@@ -74,11 +72,11 @@ func (s *server) memberAPI(mux *http.ServeMux) {
 		}
 		return s.members.Remove(r.Context(), spec, in)
 	}
-	mux.HandleFunc("POST "+membership.RemovePath, serve(remove))
-	mux.HandleFunc("GET "+membership.RemovePath, serve(func(r *http.Request, _ nothing) (membership.Removed, error) {
+	mux.HandleFunc("POST "+membership.RemovePath, agent.Handle(remove))
+	mux.HandleFunc("GET "+membership.RemovePath, agent.Handle(func(r *http.Request, _ nothing) (membership.Removed, error) {
 		return remove(r, membership.RemovalOf(r.URL.Query()))
 	}))
-	mux.HandleFunc("POST "+membership.LeftPath, serve(func(r *http.Request, in membership.LeftReport) (nothing, error) {
+	mux.HandleFunc("POST "+membership.LeftPath, agent.Handle(func(r *http.Request, in membership.LeftReport) (nothing, error) {
 		// Its name may have another role by now. Only the members that it had are removed.
 		if caller, _, _ := pki.Peer(r.TLS); in.Name == "" || pki.AgentNode(caller) != in.Name {
 			return nothing{}, &cluster.Problem{What: "a node speaks of its own removal only", Exit: cluster.ExitRefused}
@@ -86,32 +84,32 @@ func (s *server) memberAPI(mux *http.ServeMux) {
 		return nothing{}, s.members.Left(r.Context(), in)
 	}))
 	notItsMember := &cluster.Problem{What: "a node asks for its own member only", Exit: cluster.ExitRefused}
-	mux.HandleFunc("POST "+membership.RejoinPath, serve(func(r *http.Request, in membership.RejoinRequest) (component.InitialCluster, error) {
+	mux.HandleFunc("POST "+membership.RejoinPath, agent.Handle(func(r *http.Request, in membership.RejoinRequest) (component.InitialCluster, error) {
 		if !isNode(r, s.spec.Load(), in.Name) {
 			return component.InitialCluster{}, notItsMember
 		}
 		return s.members.Rejoin(r.Context(), in)
 	}))
-	mux.HandleFunc("POST "+membership.MayRejoinPath, serve(func(r *http.Request, in membership.RejoinRequest) (cluster.Node, error) {
+	mux.HandleFunc("POST "+membership.MayRejoinPath, agent.Handle(func(r *http.Request, in membership.RejoinRequest) (cluster.Node, error) {
 		if !isNode(r, s.spec.Load(), in.Name) {
 			return cluster.Node{}, notItsMember
 		}
 		return s.members.MayRejoin(r.Context(), in)
 	}))
-	mux.HandleFunc("POST "+relocation.ArrivedPath, serve(s.arrive))
-	mux.HandleFunc("GET "+membership.TokensPath, serve(func(r *http.Request, _ nothing) ([]membership.Token, error) {
+	mux.HandleFunc("POST "+relocation.ArrivedPath, agent.Handle(s.arrive))
+	mux.HandleFunc("GET "+membership.TokensPath, agent.Handle(func(r *http.Request, _ nothing) ([]membership.Token, error) {
 		if err := s.speaksFor(r, ""); err != nil {
 			return nil, err
 		}
 		return s.members.Register.Tokens(r.Context())
 	}))
-	mux.HandleFunc("POST "+membership.TokensPath, serve(func(r *http.Request, in membership.TokenOrder) (membership.NewToken, error) {
+	mux.HandleFunc("POST "+membership.TokensPath, agent.Handle(func(r *http.Request, in membership.TokenOrder) (membership.NewToken, error) {
 		if err := s.speaksFor(r, ""); err != nil {
 			return membership.NewToken{}, err
 		}
 		return s.newToken(r.Context(), in)
 	}))
-	mux.HandleFunc("POST "+membership.RevokePath, serve(func(r *http.Request, in membership.TokenID) (nothing, error) {
+	mux.HandleFunc("POST "+membership.RevokePath, agent.Handle(func(r *http.Request, in membership.TokenID) (nothing, error) {
 		if err := s.speaksFor(r, ""); err != nil {
 			return nothing{}, err
 		}
@@ -169,36 +167,6 @@ func (s *server) newToken(ctx context.Context, order membership.TokenOrder) (mem
 	}
 	token.Hash = ""
 	return membership.NewToken{Token: token, Secret: secret.String(), Pin: pin, Server: s.address}, nil
-}
-
-// serve reads the caller's JSON, does what is asked, and answers in JSON.
-func serve[In, Out any](do func(*http.Request, In) (Out, error)) http.HandlerFunc {
-	return func(w http.ResponseWriter, r *http.Request) {
-		var in In
-		if r.Method == http.MethodPost {
-			if err := readJSON(w, r, &in); err != nil {
-				refuse(w, &cluster.Problem{What: "the request is malformed", Err: err, Exit: cluster.ExitUsage})
-				return
-			}
-		}
-		out, err := do(r, in)
-		if err != nil {
-			refuse(w, err)
-			return
-		}
-		writeJSON(w, out)
-	}
-}
-
-func readJSON(w http.ResponseWriter, r *http.Request, into any) error {
-	return json.NewDecoder(http.MaxBytesReader(w, r.Body, maxRequest)).Decode(into)
-}
-
-func refuse(w http.ResponseWriter, err error) {
-	refusal, code := agent.Refuse(err)
-	w.Header().Set("Content-Type", "application/json")
-	w.WriteHeader(code)
-	_ = json.NewEncoder(w).Encode(refusal) // the caller has gone: nobody to tell
 }
 
 // mayRebuild is nil when the caller may have this node's member replaced. A

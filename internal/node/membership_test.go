@@ -269,7 +269,7 @@ func TestWhoMayCallWhat(t *testing.T) {
 		{"POST", lease.MovePath, lease.Order{Program: "x"}, []int{who, 400, 400, no, no, no}},
 		{"POST", lease.StandbyPath, lease.Order{Program: "x"}, []int{who, 400, 400, no, no, no}},
 		{"POST", membership.ProgressPath, "no object", []int{who, 400, 400, 400, 400, 400}},
-		{"POST", membership.TokensPath, strings.Repeat("x", maxRequest), []int{who, 400, 400, 400, 400, 400}},
+		{"POST", membership.TokensPath, strings.Repeat("x", agent.MaxRequest), []int{who, 400, 400, 400, 400, 400}},
 		{"GET", membership.JoinPath, nil, []int{who, 404, 404, 404, 404, 404}},
 	} {
 		for i, caller := range callers {
@@ -409,7 +409,7 @@ func TestLeaveAnswersFirst(t *testing.T) {
 // takes long to answer is not.
 func TestSlowStrangers(t *testing.T) {
 	const requestPatience = 10 * time.Second
-	slow := serve(func(r *http.Request, _ membership.Request) (nothing, error) {
+	slow := agent.Handle(func(r *http.Request, _ membership.Request) (nothing, error) {
 		<-time.After(10 * requestPatience)
 		return nothing{}, r.Context().Err()
 	})
@@ -424,7 +424,7 @@ func TestSlowStrangers(t *testing.T) {
 		"to a question":        {slow, "GET / HTTP/1.0\r\n\r\n", http.StatusOK, 10 * requestPatience},
 		"half a request":       {slow, post + "2\r\n\r\n{", http.StatusBadRequest, requestPatience},
 		"one that is not read": {membersOnly(slow), "POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 2\r\n\r\n", http.StatusUnauthorized, requestPatience},
-		"more than is read":    {serve(func(*http.Request, nothing) (nothing, error) { return nothing{}, nil }), "POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 9\r\n\r\n{}", http.StatusOK, requestPatience},
+		"more than is read":    {agent.Handle(func(*http.Request, nothing) (nothing, error) { return nothing{}, nil }), "POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 9\r\n\r\n{}", http.StatusOK, requestPatience},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

@@ -32,10 +32,10 @@ const othersWait = 5
 func (a *Agent) move(w http.ResponseWriter, r *http.Request) {
 	ready, again, err := a.takeOrder(w, r)
 	if err != nil {
-		refuse(w, err)
+		agent.WriteRefusal(w, err)
 		return
 	}
-	writeJSON(w, ready)
+	agent.WriteJSON(w, ready)
 	_ = http.NewResponseController(w).Flush()
 	if again {
 		a.readAgain()
@@ -47,7 +47,7 @@ func (a *Agent) takeOrder(w http.ResponseWriter, r *http.Request) (ready relocat
 		return ready, false, err
 	}
 	var order relocation.Order
-	if err := readJSON(w, r, &order); err != nil {
+	if err := agent.ReadJSON(w, r, &order); err != nil {
 		return ready, false, &cluster.Problem{What: "the request is malformed", Err: err, Exit: cluster.ExitUsage}
 	}
 	if !a.joined() {

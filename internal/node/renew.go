@@ -228,12 +228,12 @@ const (
 func (a *Agent) keysAPI(mux *http.ServeMux) {
 	mux.HandleFunc("POST "+keyring.RenewNowPath, func(w http.ResponseWriter, r *http.Request) {
 		if err := a.mayRotate(r); err != nil && a.commands(r) != nil {
-			refuse(w, err)
+			agent.WriteRefusal(w, err)
 			return
 		}
 		names, err := a.renewAll(r.Context())
 		if err != nil {
-			refuse(w, err)
+			agent.WriteRefusal(w, err)
 			return
 		}
 		a.showKubelets(r.Context(), names)
@@ -242,16 +242,16 @@ func (a *Agent) keysAPI(mux *http.ServeMux) {
 	})
 	mux.HandleFunc("POST "+keyring.RotationPath, func(w http.ResponseWriter, r *http.Request) {
 		var order keyring.Order
-		if err := readJSON(w, r, &order); err != nil {
-			refuse(w, &cluster.Problem{What: "the request is malformed", Err: err, Exit: cluster.ExitUsage})
+		if err := agent.ReadJSON(w, r, &order); err != nil {
+			agent.WriteRefusal(w, &cluster.Problem{What: "the request is malformed", Err: err, Exit: cluster.ExitUsage})
 			return
 		}
 		if err := a.mayRotate(r); err != nil {
-			refuse(w, err)
+			agent.WriteRefusal(w, err)
 			return
 		}
 		if err := a.rotate(r.Context(), order); err != nil {
-			refuse(w, err)
+			agent.WriteRefusal(w, err)
 			return
 		}
 		answer(w, nothing{})
@@ -261,7 +261,7 @@ func (a *Agent) keysAPI(mux *http.ServeMux) {
 	if a.server == nil {
 		return
 	}
-	mux.HandleFunc("POST "+keyring.BeginPath, serve(func(r *http.Request, _ nothing) (nothing, error) {
+	mux.HandleFunc("POST "+keyring.BeginPath, agent.Handle(func(r *http.Request, _ nothing) (nothing, error) {
 		if err := a.mayRotate(r); err != nil {
 			return nothing{}, err
 		}
@@ -277,7 +277,7 @@ func (a *Agent) keysAPI(mux *http.ServeMux) {
 		}
 		return nothing{}, keyring.Begin(a.etc, time.Now())
 	}))
-	mux.HandleFunc("POST "+keyring.NextPath, serve(func(r *http.Request, _ nothing) (keyring.Next, error) {
+	mux.HandleFunc("POST "+keyring.NextPath, agent.Handle(func(r *http.Request, _ nothing) (keyring.Next, error) {
 		if !a.fromServer(r) { // not an administrator either: the keys stay among servers
 			return keyring.Next{}, &cluster.Problem{What: "only servers are told the authorities' keys", Exit: cluster.ExitRefused}
 		}

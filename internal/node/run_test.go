@@ -140,7 +140,7 @@ func orderAtTheEnd(t *testing.T, end func(a *Agent, stop, quit func()), removed 
 	ended := make(chan error, 1)
 	go func() { ended <- a.Run(running) }()
 	closing := r.closing(t)
-	others.HandleFunc("POST "+membership.RejoinPath, serve(func(*http.Request, membership.RejoinRequest) (component.InitialCluster, error) {
+	others.HandleFunc("POST "+membership.RejoinPath, agent.Handle(func(*http.Request, membership.RejoinRequest) (component.InitialCluster, error) {
 		end(a, func() { close(stop) }, quit)
 		<-closing
 		if removed {
@@ -148,7 +148,7 @@ func orderAtTheEnd(t *testing.T, end func(a *Agent, stop, quit func()), removed 
 		}
 		return want, nil
 	}))
-	others.HandleFunc("POST "+membership.LeftPath, serve(func(*http.Request, membership.LeftReport) (nothing, error) { return nothing{}, nil }))
+	others.HandleFunc("POST "+membership.LeftPath, agent.Handle(func(*http.Request, membership.LeftReport) (nothing, error) { return nothing{}, nil }))
 	r.start(t, web)
 	if code, said := r.call(t, &r.own, http.MethodPost, membership.RebuildPath, nothing{}); code != http.StatusOK {
 		t.Errorf("the order is answered with %d: %s", code, said)
@@ -218,7 +218,7 @@ func TestRemovedNodeStaysAVoter(t *testing.T) {
 			if !c.off {
 				r.agent.patience = 300 * time.Millisecond
 			}
-			others.HandleFunc("POST "+membership.LeftPath, serve(func(*http.Request, membership.LeftReport) (nothing, error) {
+			others.HandleFunc("POST "+membership.LeftPath, agent.Handle(func(*http.Request, membership.LeftReport) (nothing, error) {
 				if c.off {
 					return nothing{}, nil
 				}
@@ -248,7 +248,7 @@ func (r *routes) start(t *testing.T, web *httptest.Server) {
 
 // mayRejoin has servers say whether they would replace a member.
 func mayRejoin(servers *http.ServeMux, answer error) {
-	servers.HandleFunc("POST "+membership.MayRejoinPath, serve(func(*http.Request, membership.RejoinRequest) (nothing, error) { return nothing{}, answer }))
+	servers.HandleFunc("POST "+membership.MayRejoinPath, agent.Handle(func(*http.Request, membership.RejoinRequest) (nothing, error) { return nothing{}, answer }))
 }
 
 // TestInterruptedRebuild: an agent that ends before the old member's data is away leaves the order to the next.
@@ -258,7 +258,7 @@ func TestInterruptedRebuild(t *testing.T) {
 	others := http.NewServeMux()
 	web := httptest.NewUnstartedServer(others)
 	r := astray(t, web.Listener.Addr())
-	others.HandleFunc("POST "+membership.RejoinPath, serve(func(*http.Request, membership.RejoinRequest) (component.InitialCluster, error) {
+	others.HandleFunc("POST "+membership.RejoinPath, agent.Handle(func(*http.Request, membership.RejoinRequest) (component.InitialCluster, error) {
 		return want, nil
 	}))
 	r.start(t, web) // as servers of an older version, which cannot be asked whether they would
@@ -282,11 +282,11 @@ func TestLearnerTakenBack(t *testing.T) {
 	r := astray(t, web.Listener.Addr())
 	r.agent.complete = make(chan struct{})
 	r.agent.member.metrics = etcd.WatchMetrics("http://127.0.0.1:1")
-	others.HandleFunc("POST "+membership.ProgressPath, serve(func(*http.Request, membership.Report) (membership.Progress, error) {
+	others.HandleFunc("POST "+membership.ProgressPath, agent.Handle(func(*http.Request, membership.Report) (membership.Progress, error) {
 		return membership.Progress{}, &cluster.Problem{What: "the join was taken back", Exit: cluster.ExitRefused}
 	}))
-	others.HandleFunc("GET "+membership.SpecPath, serve(func(*http.Request, nothing) (*cluster.Spec, error) { return r.spec, nil }))
-	others.HandleFunc("POST "+membership.RejoinPath, serve(func(*http.Request, membership.RejoinRequest) (component.InitialCluster, error) {
+	others.HandleFunc("GET "+membership.SpecPath, agent.Handle(func(*http.Request, nothing) (*cluster.Spec, error) { return r.spec, nil }))
+	others.HandleFunc("POST "+membership.RejoinPath, agent.Handle(func(*http.Request, membership.RejoinRequest) (component.InitialCluster, error) {
 		return want, nil
 	}))
 	r.start(t, web)
@@ -320,7 +320,7 @@ func TestRebuildThatCannotBeginIsForgotten(t *testing.T) {
 	for _, code := range []int{cluster.ExitRefused, cluster.ExitNoQuorum} {
 		answer := &cluster.Problem{What: "cp2 is off", Exit: code}
 		others := http.NewServeMux()
-		others.HandleFunc("POST "+membership.RejoinPath, serve(func(*http.Request, membership.RejoinRequest) (nothing, error) { return nothing{}, answer }))
+		others.HandleFunc("POST "+membership.RejoinPath, agent.Handle(func(*http.Request, membership.RejoinRequest) (nothing, error) { return nothing{}, answer }))
 		mayRejoin(others, answer)
 		web := httptest.NewUnstartedServer(others)
 		r := astray(t, web.Listener.Addr())

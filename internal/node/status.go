@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"kuorum/internal/advise"
+	"kuorum/internal/agent"
 	"kuorum/internal/cluster"
 	"kuorum/internal/component"
 	"kuorum/internal/endpoint"
@@ -332,7 +333,7 @@ func (a *Agent) askForLull(ctx context.Context, n cluster.Node) error {
 
 // beginLull answers lull.Path.
 func (a *Agent) beginLull(balancer endpoint.Control) http.HandlerFunc {
-	return serve(func(r *http.Request, _ nothing) (nothing, error) {
+	return agent.Handle(func(r *http.Request, _ nothing) (nothing, error) {
 		if !slices.ContainsFunc(a.spec.Load().EtcdNodes(), func(n cluster.Node) bool { return pki.PeerIs(r.TLS, n) }) {
 			if err := a.mayMoveLeads(r); err != nil {
 				return nothing{}, err

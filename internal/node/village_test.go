@@ -111,7 +111,7 @@ func (v *village) settle(t *testing.T, n cluster.Node) {
 	v.agents[n.Name] = a
 	mux := http.NewServeMux()
 	if n.Role == cluster.RoleServer { // as a server signs, without asking etcd for cluster.yaml
-		mux.HandleFunc("POST "+membership.RenewPath, serve(func(_ *http.Request, in membership.Renewal) (membership.Admission, error) {
+		mux.HandleFunc("POST "+membership.RenewPath, agent.Handle(func(_ *http.Request, in membership.Renewal) (membership.Admission, error) {
 			set, err := keyring.Keys(a.etc)
 			if err != nil {
 				return membership.Admission{}, err

@@ -24,6 +24,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"kuorum/internal/agent"
 	"kuorum/internal/apiservice"
 	"kuorum/internal/cluster"
 	"kuorum/internal/component"
@@ -260,7 +261,7 @@ func balancerOf(t *testing.T, v *village, name string) (*tickle.Clients, <-chan 
 		if err != nil {
 			t.Error(err)
 		}
-		writeJSON(w, own.Wait(r.Context(), since))
+		agent.WriteJSON(w, own.Wait(r.Context(), since))
 	})
 	mux.HandleFunc("POST "+endpoint.ClientsPath, func(w http.ResponseWriter, r *http.Request) {
 		var in endpoint.VIPClients
