@@ -11,8 +11,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"kuorum/internal/advise"
+	"kuorum/internal/agent"
 	"kuorum/internal/cluster"
-	"kuorum/internal/lease"
 )
 
 // What is led: the words of the command line.
@@ -129,7 +129,7 @@ func leads(s cluster.Status) []lead {
 
 // vipLead is who holds the virtual IP; false where there is none.
 func vipLead(s cluster.Status) (lead, bool) {
-	l, there := lead{What: lease.VIP}, false
+	l, there := lead{What: agent.LeadVIP}, false
 	l.Leader, l.Since = cluster.VIPHolder(s.Nodes)
 	for _, n := range s.Nodes {
 		if n.Status != nil && n.Status.VIP != nil {
@@ -197,7 +197,7 @@ func writeLeads(w io.Writer, list []lead, now time.Time) {
 		if !l.Since.IsZero() {
 			since = fmt.Sprintf("%s (%s)", l.Since.UTC().Format(time.DateTime), lifeText(max(0, now.Sub(l.Since))))
 		}
-		if !l.Since.IsZero() && l.LeaseLeft <= 0 && l.What != lease.VIP && l.What != leadEtcd {
+		if !l.Since.IsZero() && l.LeaseLeft <= 0 && l.What != agent.LeadVIP && l.What != leadEtcd {
 			left = "none"
 		} else if l.LeaseLeft > 0 {
 			left = time.Duration(l.LeaseLeft).Round(100 * time.Millisecond).String()
@@ -263,7 +263,7 @@ func leadChanges(before, now []lead) []string {
 // ledAnew tells whether one and the same leader has lost the lead in between. What is counted for the virtual IP depends on who
 // answers.
 func ledAnew(before, now lead) bool {
-	if now.What == lease.VIP {
+	if now.What == agent.LeadVIP {
 		return !before.Since.IsZero() && now.Since.After(before.Since)
 	}
 	return now.Leader != "" && now.Term > before.Term

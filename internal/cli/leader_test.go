@@ -20,7 +20,6 @@ import (
 	"kuorum/internal/advise"
 	"kuorum/internal/agent"
 	"kuorum/internal/cluster"
-	"kuorum/internal/lease"
 )
 
 // ledCluster is three servers: cp2 leads etcd, cp3, whose clock is 2 s ahead, the
@@ -200,7 +199,7 @@ func TestProgramSteps(t *testing.T) {
 		agents:  func() (*agent.Client, error) { return nil, asked },
 	}}
 	run := func(to string) (names []string, err error) {
-		for _, s := range w.programSteps(lease.Order{Program: cluster.SchedulerName, To: to}, "cp3", to) {
+		for _, s := range w.programSteps(agent.LeadOrder{Program: cluster.SchedulerName, To: to}, "cp3", to) {
 			names = append(names, s.Name)
 			if err == nil {
 				err = s.Do(t.Context())
@@ -229,10 +228,10 @@ func TestProgramSteps(t *testing.T) {
 }
 
 // agentsOf is a client of agents that answer all alike.
-func agentsOf(t *testing.T, answer func(path string, o lease.Order) (any, error)) func() (*agent.Client, error) {
+func agentsOf(t *testing.T, answer func(path string, o agent.LeadOrder) (any, error)) func() (*agent.Client, error) {
 	t.Helper()
 	web := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		var o lease.Order
+		var o agent.LeadOrder
 		if err := json.NewDecoder(r.Body).Decode(&o); err != nil && r.Method == http.MethodPost {
 			t.Error(err)
 		}
@@ -288,11 +287,11 @@ func TestOfferVIP(t *testing.T) {
 				}
 				return nodes, nil
 			},
-			agents: agentsOf(t, func(string, lease.Order) (any, error) {
+			agents: agentsOf(t, func(string, agent.LeadOrder) (any, error) {
 				if asked++; asked <= tc.fails {
 					return nil, refusal
 				}
-				return lease.Moved{}, nil
+				return agent.LeadMoved{}, nil
 			}),
 		}}
 		err = w.offerVIP(t.Context(), spec.Spec.Nodes[0], "cp2")
@@ -346,18 +345,18 @@ func TestHandOn(t *testing.T) {
 				}
 				return nodes, nil
 			}
-			w := &etcdWork{target: target{spec: spec, reports: reports, agents: agentsOf(t, func(path string, o lease.Order) (any, error) {
+			w := &etcdWork{target: target{spec: spec, reports: reports, agents: agentsOf(t, func(path string, o agent.LeadOrder) (any, error) {
 				if looked != 2*len(asked) {
 					t.Errorf("%s is asked before cp1 is ready", path)
 				}
 				address, rest, _ := strings.Cut(path, ":9443")
-				if rest != lease.MovePath || o.Program != cluster.SchedulerName || o.To != "cp1" {
+				if rest != agent.LeadPath || o.Program != cluster.SchedulerName || o.To != "cp1" {
 					t.Errorf("%s is asked for %+v", path, o)
 				}
 				asked = append(asked, name[address])
-				return lease.Moved{Leader: tc.moved[name[address]]}, tc.fails
+				return agent.LeadMoved{Leader: tc.moved[name[address]]}, tc.fails
 			})}}
-			err := w.handOn(t.Context(), lease.Order{Program: cluster.SchedulerName, To: "cp1"}, tc.leader, isCp1)
+			err := w.handOn(t.Context(), agent.LeadOrder{Program: cluster.SchedulerName, To: "cp1"}, tc.leader, isCp1)
 			if exitOf(err) != tc.code || err != nil && !strings.Contains(err.Error(), tc.says) {
 				t.Errorf("got %v with exit code %d, want %q and %d", err, exitOf(err), tc.says, tc.code)
 			}
@@ -369,7 +368,7 @@ func TestHandOn(t *testing.T) {
 	w := &etcdWork{target: target{spec: spec, agents: func() (*agent.Client, error) {
 		return agent.NewClient(&tls.Config{MinVersion: tls.VersionTLS12}, func(context.Context, string) (net.Conn, error) { return nil, syscall.ECONNREFUSED }), nil
 	}}}
-	err = w.handOn(t.Context(), lease.Order{Program: cluster.SchedulerName, To: "cp1"}, "cp3", isCp1)
+	err = w.handOn(t.Context(), agent.LeadOrder{Program: cluster.SchedulerName, To: "cp1"}, "cp3", isCp1)
 	if exitOf(err) != cluster.ExitNoQuorum || !strings.Contains(err.Error(), "its agent does not run") {
 		t.Errorf("an agent that does not run: %v", err)
 	}
@@ -391,17 +390,17 @@ func TestThirdTakesTheLead(t *testing.T) {
 			}
 			return nodes, nil
 		}
-		w := &etcdWork{target: target{spec: spec, reports: reports, agents: agentsOf(t, func(string, lease.Order) (any, error) {
+		w := &etcdWork{target: target{spec: spec, reports: reports, agents: agentsOf(t, func(string, agent.LeadOrder) (any, error) {
 			if orders++; orders == 1 {
 				starting = 2
-				return lease.Moved{Leader: "cp2"}, nil
+				return agent.LeadMoved{Leader: "cp2"}, nil
 			}
 			if starting > 0 {
 				t.Error("the lease is given up again while the former leader starts")
 			}
-			return lease.Moved{Leader: "cp1"}, nil
+			return agent.LeadMoved{Leader: "cp1"}, nil
 		})}}
-		for _, s := range w.programSteps(lease.Order{Program: cluster.SchedulerName, To: named}, "cp3", "cp1") {
+		for _, s := range w.programSteps(agent.LeadOrder{Program: cluster.SchedulerName, To: named}, "cp3", "cp1") {
 			if err := s.Do(t.Context()); err != nil {
 				t.Fatalf("to %q: %s: %v", named, s.Name, err)
 			}

@@ -26,7 +26,7 @@ const (
 
 func (a *app) leaderMove() *cobra.Command {
 	w := &etcdWork{app: a, ask: "move its lead"}
-	words := []string{leadEtcd, leadWord(cluster.SchedulerName), leadWord(cluster.ControllerManagerName), lease.VIP}
+	words := []string{leadEtcd, leadWord(cluster.SchedulerName), leadWord(cluster.ControllerManagerName), agent.LeadVIP}
 	cmd := &cobra.Command{
 		Use:   "move " + strings.Join(words, "|") + " [NODE]",
 		Short: "Hand a lead over to another node that is ready",
@@ -60,10 +60,10 @@ func (w *etcdWork) moveLead(ctx context.Context, what, node string) error {
 	switch program := kubePrefix + strings.TrimPrefix(what, kubePrefix); {
 	case what == leadEtcd:
 		return w.run(ctx, func(ctx context.Context) error { return w.moveEtcd(ctx, node) })
-	case what == lease.VIP:
+	case what == agent.LeadVIP:
 		return w.moveVIP(ctx, node)
 	case program == cluster.SchedulerName, program == cluster.ControllerManagerName:
-		return w.moveProgram(ctx, lease.Order{Program: program, To: node})
+		return w.moveProgram(ctx, agent.LeadOrder{Program: program, To: node})
 	}
 	return &cluster.Problem{
 		What: fmt.Sprintf("nothing called %q is led", what), Why: "it is etcd, scheduler, controller-manager or vip",
@@ -142,7 +142,7 @@ func cannotLead(e advise.Etcd, m advise.Member) string {
 
 // moveProgram hands over the lead of a program whose lease the servers' agents look
 // after.
-func (w *etcdWork) moveProgram(ctx context.Context, o lease.Order) error {
+func (w *etcdWork) moveProgram(ctx context.Context, o agent.LeadOrder) error {
 	ctx, cancel := context.WithTimeout(ctx, w.timeout)
 	defer cancel()
 	var err error
@@ -169,7 +169,7 @@ func (w *etcdWork) moveProgram(ctx context.Context, o lease.Order) error {
 }
 
 // programSteps offer the lead to heir. Where the order names no node any other that takes it will do.
-func (w *etcdWork) programSteps(o lease.Order, leader, heir string) []step.Step {
+func (w *etcdWork) programSteps(o agent.LeadOrder, leader, heir string) []step.Step {
 	taker, taken := "it", func(by string) bool { return by == heir }
 	if o.To == "" {
 		taker, taken = "another", func(by string) bool { return by != "" && by != leader }
@@ -205,7 +205,7 @@ func (w *etcdWork) awaitProgram(ctx context.Context, program string, nodes ...st
 }
 
 // handOn has the leader's agent hand over, and that of a third that was quicker, until the lead is taken by one who is to have it.
-func (w *etcdWork) handOn(ctx context.Context, o lease.Order, leader string, taken func(by string) bool) error {
+func (w *etcdWork) handOn(ctx context.Context, o agent.LeadOrder, leader string, taken func(by string) bool) error {
 	for range maxThirds {
 		node, ok := w.target.spec.Node(leader)
 		if !ok {
@@ -237,12 +237,12 @@ func (w *etcdWork) handOn(ctx context.Context, o lease.Order, leader string, tak
 
 // order asks the agent of the node that leads. What it refuses is its own
 // *cluster.Problem.
-func (w *etcdWork) order(ctx context.Context, holder cluster.Node, o lease.Order) (moved lease.Moved, err error) {
+func (w *etcdWork) order(ctx context.Context, holder cluster.Node, o agent.LeadOrder) (moved agent.LeadMoved, err error) {
 	agents, err := w.target.agents()
 	if err != nil {
 		return moved, err
 	}
-	err = agents.Call(ctx, holder.Address, lease.MovePath, o, &moved)
+	err = agents.Call(ctx, holder.Address, agent.LeadPath, o, &moved)
 	if _, refused := errors.AsType[*cluster.Problem](err); err == nil || refused {
 		return moved, err
 	}
@@ -306,7 +306,7 @@ func (w *etcdWork) moveVIP(ctx context.Context, name string) error {
 // it. With keepalived nobody would have it, so that is asked once.
 func (w *etcdWork) offerVIP(ctx context.Context, holder cluster.Node, heir string) error {
 	for tries := 1; ; tries++ {
-		_, err := w.order(ctx, holder, lease.Order{Program: lease.VIP, To: heir})
+		_, err := w.order(ctx, holder, agent.LeadOrder{Program: agent.LeadVIP, To: heir})
 		problem, told := errors.AsType[*cluster.Problem](err)
 		if !told || problem.ExitCode() != cluster.ExitRefused || tries == vipOffers || !w.target.spec.ServersHoldVIP() {
 			return err

@@ -9,9 +9,9 @@ import (
 	"testing"
 	"time"
 
+	"kuorum/internal/agent"
 	"kuorum/internal/cluster"
 	"kuorum/internal/component"
-	"kuorum/internal/lease"
 	"kuorum/internal/membership"
 	"kuorum/internal/pki"
 )
@@ -109,7 +109,7 @@ func TestLookFollowsTheQuorum(t *testing.T) {
 		"one of two, one is off": {old, []*cluster.Spec{old, newer, nil}, nil, newer},
 	} {
 		served := map[bool]*cluster.Spec{true: newer, false: old}[tc.own == old]
-		agents := agentsOf(t, func(string, lease.Order) (any, error) { return served, tc.refusal })
+		agents := agentsOf(t, func(string, agent.LeadOrder) (any, error) { return served, tc.refusal })
 		var by func(*cluster.Spec) target
 		by = func(spec *cluster.Spec) target {
 			return target{spec: spec, by: by, agents: agents, reports: func(context.Context) (all []cluster.NodeReport, err error) {

@@ -7,33 +7,9 @@ import (
 	"strings"
 	"time"
 
+	"kuorum/internal/agent"
 	"kuorum/internal/cluster"
 )
-
-// Paths of the agents' API that this package is behind.
-const (
-	MovePath    = "/v1/leader/move"    // POST Order, answers Moved; to the leader's agent; as a server or an administrator
-	StandbyPath = "/v1/leader/standby" // POST Order; this server's standby starts again, and looks at the lease as it does, or prepares for the virtual IP; the same
-)
-
-// VIP in an Order is the virtual IP, which no lease is about.
-const VIP = "vip"
-
-// Order asks that the program's lead, or the virtual IP, go to a server.
-type Order struct {
-	Program string `json:"program"`
-	To      string `json:"to"` // a node's name
-	// From is the node that has the virtual IP, for whoever is to take it over; only there.
-	From string `json:"from,omitempty"`
-	// NoIPv6 tells that From has lost that family, and can keep no connection of it.
-	NoIPv6 bool `json:"noIPv6,omitempty"`
-}
-
-// Moved is who leads after an Order. A third server may have been quicker: each
-// looks at a free lease when its time comes.
-type Moved struct {
-	Leader string `json:"leader"`
-}
 
 const (
 	takeover  = 5 * time.Second // how long the former leader stays away for the next
@@ -45,7 +21,7 @@ const (
 // is wished for, or without a wish the first that is ready, in the order of
 // cluster.yaml. The error is a *cluster.Problem: ExitUsage for what is no server,
 // ExitRefused for one that is not ready.
-func Heir(spec *cluster.Spec, reports []cluster.NodeReport, o Order, leader string) (cluster.Node, error) {
+func Heir(spec *cluster.Spec, reports []cluster.NodeReport, o agent.LeadOrder, leader string) (cluster.Node, error) {
 	if o.To != "" {
 		return wished(spec, reports, o)
 	}
@@ -65,7 +41,7 @@ func Heir(spec *cluster.Spec, reports []cluster.NodeReport, o Order, leader stri
 	}
 }
 
-func wished(spec *cluster.Spec, reports []cluster.NodeReport, o Order) (cluster.Node, error) {
+func wished(spec *cluster.Spec, reports []cluster.NodeReport, o agent.LeadOrder) (cluster.Node, error) {
 	n, ok := spec.Node(o.To)
 	if !ok || n.Role != cluster.RoleServer {
 		return n, &cluster.Problem{

@@ -10,6 +10,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"kuorum/internal/agent"
 	"kuorum/internal/cluster"
 )
 
@@ -65,7 +66,7 @@ func TestHeir(t *testing.T) {
 			if tc.program == "" {
 				tc.program = cluster.SchedulerName
 			}
-			n, err := Heir(spec, reports, Order{Program: tc.program, To: tc.to}, tc.leader)
+			n, err := Heir(spec, reports, agent.LeadOrder{Program: tc.program, To: tc.to}, tc.leader)
 			problem, refused := errors.AsType[*cluster.Problem](err)
 			switch {
 			case tc.code == 0 && (err != nil || n.Name != tc.want):

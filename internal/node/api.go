@@ -20,7 +20,6 @@ import (
 	"kuorum/internal/datadir"
 	"kuorum/internal/history"
 	"kuorum/internal/kubeapi"
-	"kuorum/internal/lease"
 	"kuorum/internal/lull"
 	"kuorum/internal/membership"
 	"kuorum/internal/pki"
@@ -124,8 +123,8 @@ func (a *Agent) membersAPI() http.Handler {
 	mux.HandleFunc("POST "+relocation.MovePath, a.move)
 	if a.vip != nil {
 		mux.HandleFunc("POST "+membership.LookPath, agent.Handle(a.lookNow))
-		mux.HandleFunc("POST "+lease.MovePath, agent.Handle(a.moveAddress))
-		mux.HandleFunc("POST "+lease.StandbyPath, agent.Handle(a.moveAddress))
+		mux.HandleFunc("POST "+agent.LeadPath, agent.Handle(a.moveAddress))
+		mux.HandleFunc("POST "+agent.StandbyPath, agent.Handle(a.moveAddress))
 	}
 	if a.server != nil || a.member != nil || a.vip != nil {
 		mux.HandleFunc("GET "+history.Path, agent.Handle(a.tellHistory))
@@ -142,8 +141,8 @@ func (a *Agent) membersAPI() http.Handler {
 		more := http.NewServeMux()
 		a.server.memberAPI(more)
 		more.HandleFunc("POST "+membership.RenewPath, agent.Handle(a.renewOther))
-		more.HandleFunc("POST "+lease.MovePath, agent.Handle(a.moveLeader))
-		more.HandleFunc("POST "+lease.StandbyPath, agent.Handle(a.restartStandby))
+		more.HandleFunc("POST "+agent.LeadPath, agent.Handle(a.moveLeader))
+		more.HandleFunc("POST "+agent.StandbyPath, agent.Handle(a.restartStandby))
 		mux.Handle("/", a.server.owned(more))
 	}
 	if a.member != nil {

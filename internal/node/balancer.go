@@ -10,7 +10,7 @@ import (
 	"os"
 	"os/exec"
 	"slices"
-	"sync"
+	"strconv"
 	"syscall"
 	"time"
 
@@ -19,16 +19,17 @@ import (
 	"kuorum/internal/component"
 	"kuorum/internal/endpoint"
 	"kuorum/internal/host"
-	"kuorum/internal/lease"
 	"kuorum/internal/ledger"
 	"kuorum/internal/loadbalancer"
 	"kuorum/internal/membership"
 	"kuorum/internal/pause"
 	"kuorum/internal/pki"
+	"kuorum/internal/tickle"
+	"kuorum/internal/vip"
 )
 
-// What a node with the role balancer does beside running HAProxy and keepalived: it has
-// them read changed files, tells where the virtual IP is, and moves it by order.
+// What an agent does for what balances its node's clients, our own balancer or HAProxy and keepalived: it moves
+// the virtual IP by order, tells who is connected with that, and has the latter two read changed files.
 
 // rememberedVIP is how many of the last changes of the virtual IP a balancer remembers
 // at least.
@@ -55,48 +56,39 @@ func hasAddress(address netip.Addr) (bool, error) {
 	return slices.Contains(have, address), err
 }
 
-const (
-	// leavePatience bounds a move of the virtual IP between balancers: keepalived moves
-	// it within an interval and a bit.
-	leavePatience = 5 * time.Second
-	lookForVIP    = 50 * time.Millisecond
-)
-
-// moveAddress answers lease.MovePath and lease.StandbyPath on a balancer.
-func (a *Agent) moveAddress(r *http.Request, in lease.Order) (lease.Moved, error) {
-	if err := a.mayMoveAddress(r); err != nil {
-		return lease.Moved{}, err
-	}
-	h, err := a.handover(in)
-	if err != nil {
-		return lease.Moved{}, err
-	}
-	switch a.vip.Router.Self {
-	case h.To:
-		a.vip.Expect(h)
-		return lease.Moved{}, nil
-	case h.From:
-		return lease.Moved{Leader: in.To}, a.passAddress(r.Context(), in)
-	}
-	return lease.Moved{}, a.standBack(r.Context(), h, in.To)
+func (a *Agent) vipHolder() vip.Holder {
+	return vip.Holder{Self: a.machine.Node.Name, Spec: a.spec.Load, Agents: a.agents, Log: a.options.Log}
 }
 
-// standBack has this balancer leave the address to another one until that has it, or
-// the holder keeps it. It returns when keepalived has been told.
-func (a *Agent) standBack(ctx context.Context, h loadbalancer.Handover, to string) error {
-	told := make(chan error, 2)
-	err := a.vip.Do(ctx, func(ctx context.Context) {
-		limited, cancel := context.WithTimeout(ctx, leavePatience)
-		defer cancel()
-		told <- a.vip.Leave(limited, h, func(ctx context.Context) error {
-			told <- nil
-			return a.awaitAddressAt(ctx, to)
-		})
-	})
-	if err != nil {
-		return err
+func (a *Agent) vipServer(balancer endpoint.Control) vip.Server {
+	return vip.Server{Holder: a.vipHolder(), Balancer: balancer, NoIPv6: a.noIPv6.Load()}
+}
+
+func (a *Agent) vipBalancer() vip.Balancer { return vip.Balancer{Holder: a.vipHolder(), Watch: a.vip} }
+
+// passVIP hands the virtual IP over to one of those nodes, whatever keeps it here.
+func (a *Agent) passVIP(ctx context.Context, nodes []cluster.NodeReport) {
+	var by vip.Mover = a.vipServer(balancerControl)
+	if a.vip != nil {
+		by = a.vipBalancer()
 	}
-	return <-told
+	a.vipHolder().Pass(ctx, by, nodes)
+}
+
+// yieldVIP hands the virtual IP over before this server stops, if it is here, to one
+// whose balancer reaches the API.
+func (a *Agent) yieldVIP(ctx context.Context) {
+	if a.machine.Spec.ServersHoldVIP() && vip.Ask(ctx, "").State == cluster.VIPActive {
+		a.passVIP(ctx, a.agents.Reports(ctx, a.spec.Load().Servers()))
+	}
+}
+
+// moveAddress answers agent.LeadPath and agent.StandbyPath on a balancer.
+func (a *Agent) moveAddress(r *http.Request, in agent.LeadOrder) (agent.LeadMoved, error) {
+	if err := a.mayMoveAddress(r); err != nil {
+		return agent.LeadMoved{}, err
+	}
+	return a.vipBalancer().Obey(r.Context(), in)
 }
 
 // mayMoveAddress is nil when the caller may: a balancer, by the node's own cluster.yaml, or
@@ -107,46 +99,6 @@ func (a *Agent) mayMoveAddress(r *http.Request) error {
 		return nil
 	}
 	return a.mayMoveLeads(r)
-}
-
-// knownSoon is how long a node that joins waits for others to know of it. One that cannot follow, for want of room
-// on its disk perhaps, must not keep it for ever: a server's components wait for its balancer.
-const knownSoon = 30 * time.Second
-
-// known is nil once all others that hold the virtual IP in turns, and answer, know of this one. Their balancers look
-// at their files once a second, and keepalived takes some time to read its own, so it is nil a while after their agents know.
-func (a *Agent) known() func(context.Context) error {
-	var begun, since time.Time // when it was asked first, and when all knew
-	return func(ctx context.Context) error {
-		if begun.IsZero() {
-			begun = time.Now()
-		}
-		if a.joined() || time.Since(begun) > knownSoon {
-			return nil
-		}
-		spec := a.spec.Load()
-		if err := unaware(a.agents.Reports(ctx, spec.VIPHolders()), a.machine.Node.Name, spec.Digest()); err != nil {
-			since = time.Time{}
-			return err
-		}
-		if since.IsZero() {
-			since = time.Now()
-		}
-		if time.Since(since) < endpoint.FollowInterval {
-			return errors.New("the others' virtual routers are about to know of this one")
-		}
-		return nil
-	}
-}
-
-// unaware names who follows another cluster.yaml than that with this digest. Who does not answer keeps nobody.
-func unaware(reports []cluster.NodeReport, self, digest string) error {
-	for _, r := range reports {
-		if r.Status != nil && r.Name != self && r.Status.Config != digest {
-			return fmt.Errorf("%s does not know of this node yet", r.Name)
-		}
-	}
-	return nil
 }
 
 // lookNow answers membership.LookPath once this balancer follows what a quorum agrees on: the error
@@ -197,51 +149,6 @@ func (a *Agent) soonestSpec(ctx context.Context) (*cluster.Spec, error) {
 	}
 }
 
-// handover is an order with the addresses of both balancers. An order that names no
-// former holder means this one.
-func (a *Agent) handover(in lease.Order) (loadbalancer.Handover, error) {
-	spec := a.spec.Load()
-	if in.Program != lease.VIP {
-		return loadbalancer.Handover{}, &cluster.Problem{What: fmt.Sprintf("%s leads no %q: it is a balancer", a.machine.Node.Name, in.Program), Exit: cluster.ExitUsage}
-	}
-	if in.From == "" {
-		in.From = a.machine.Node.Name
-	}
-	var at [2]netip.Addr
-	for i, name := range []string{in.From, in.To} {
-		n, ok := spec.Node(name)
-		if !ok || n.Role != cluster.RoleBalancer {
-			return loadbalancer.Handover{}, &cluster.Problem{What: fmt.Sprintf("%q is no balancer", name), Exit: cluster.ExitUsage}
-		}
-		at[i], _ = netip.ParseAddr(n.Address) // Validate has seen to it
-	}
-	return loadbalancer.Handover{From: at[0], To: at[1]}, nil
-}
-
-// passAddress has the address leave this balancer, and all others but one, until that
-// one has it.
-func (a *Agent) passAddress(ctx context.Context, in lease.Order) error {
-	h, err := a.handover(in)
-	if err != nil {
-		return err
-	}
-	if s := a.vip.Status(ctx); s.State != cluster.VIPActive {
-		return &cluster.Problem{What: "the virtual IP is not at " + a.machine.Node.Name, Do: "kuorum leader", Exit: cluster.ExitRefused}
-	}
-	limited, cancel := context.WithTimeout(ctx, leavePatience)
-	defer cancel()
-	in.From = a.machine.Node.Name
-	a.announce(limited, in)
-	err = a.vip.Leave(limited, h, func(ctx context.Context) error { return a.awaitAddressAt(ctx, in.To) })
-	if err != nil {
-		return &cluster.Problem{
-			What: in.To + " has not taken the virtual IP", Err: err, Why: fmt.Sprintf("it had %v", leavePatience),
-			Do: "kuorum logs " + in.To + " keepalived", Exit: cluster.ExitRefused,
-		}
-	}
-	return nil
-}
-
 // keepVIPv6 hands the virtual IPs over whenever this machine has them and no IPv6, and another has that. Its router
 // is not impaired for it: where all lose IPv6 at once the first address must fare as before (ADR 0073).
 func (a *Agent) keepVIPv6(ctx context.Context) {
@@ -253,48 +160,83 @@ func (a *Agent) keepVIPv6(ctx context.Context) {
 		}
 		if here, _ := hasAddress(first); here {
 			unfit := func(r cluster.NodeReport) bool { return r.Status == nil || !r.Status.Ready || r.Status.NoIPv6 }
-			a.passVIP(ctx, balancerControl, slices.DeleteFunc(a.agents.Reports(ctx, a.spec.Load().VIPHolders()), unfit))
+			a.passVIP(ctx, slices.DeleteFunc(a.agents.Reports(ctx, a.spec.Load().VIPHolders()), unfit))
 			pause.For(ctx, rest)
 		}
 	}
 }
 
-// announce tells the other balancers of a handover. One that does not answer may be
-// quicker than the one that is wished for.
-func (a *Agent) announce(ctx context.Context, in lease.Order) {
-	limited, cancel := context.WithTimeout(ctx, preparePatience)
-	defer cancel()
-	var all sync.WaitGroup
-	for _, n := range a.spec.Load().Balancers() {
-		if n.Name == in.From {
-			continue
-		}
-		all.Go(func() {
-			if err := a.agents.Call(limited, n.Address, lease.StandbyPath, in, nil); err != nil {
-				a.options.Log.Info("a balancer does not know of the handover of the virtual IP", "balancer", n.Name, "reason", err)
-			}
-		})
+// dropVIP is for a server that was removed without having withdrawn: the others do not
+// listen to it any more and take the virtual IP, so its balancer ends first of all, after
+// those that give their leases up through it.
+func (a *Agent) dropVIP(ctx context.Context) {
+	if !a.machine.Spec.ServersHoldVIP() || a.server == nil {
+		return
 	}
-	all.Wait()
+	defer a.dropAddresses()
+	for _, name := range []string{cluster.ControllerManagerName, cluster.SchedulerName, "endpoint"} {
+		if err := a.stopOnly(ctx, name); err != nil {
+			a.options.Log.Warn("cannot stop a component of a removed server", "component", name, "error", err)
+		}
+	}
 }
 
-// awaitAddressAt waits until the agent of a balancer says that the address is there.
-func (a *Agent) awaitAddressAt(ctx context.Context, name string) error {
-	n, _ := a.spec.Load().Node(name)
-	tick := time.NewTicker(lookForVIP)
-	defer tick.Stop()
-	for {
-		for _, r := range a.agents.Reports(ctx, []cluster.Node{n}) {
-			if r.Status != nil && r.Status.VIP != nil && r.Status.VIP.State == cluster.VIPActive {
-				return nil
-			}
-		}
-		select {
-		case <-ctx.Done():
-			return ctx.Err()
-		case <-tick.C:
-		}
+// dropAddresses is for when those that hold the virtual IP and the addresses of Services have ended. One that had to be killed, or was
+// dead already, has left them here, where the kernel would answer for them beside their next holder.
+func (a *Agent) dropAddresses() {
+	spec := a.spec.Load()
+	all := append(spec.Spec.Network.LoadBalancers.Pool(), spec.VIPs()...)
+	err := host.DropAddresses(all)
+	if a.server != nil && a.server.forgetVIP != nil && spec.ServersHoldVIP() {
+		err = errors.Join(err, a.server.forgetVIP(spec.VIPs()))
 	}
+	if err != nil {
+		a.options.Log.Warn("this machine may answer for addresses of the cluster until it starts again", "error", err)
+	}
+}
+
+// balancerControl is that of this machine's balancer.
+const balancerControl endpoint.Control = component.EndpointSocket
+
+func newsSince(path string, since uint64) string {
+	return path + "?since=" + strconv.FormatUint(since, 10)
+}
+
+// clientsPath answers GET with the clients of the virtual IP here, as
+// endpoint.ClientsPath does. It is for servers, and takes until there is news.
+const clientsPath = "/v1/vip/clients"
+
+// tellClients answers other servers until ctx ends, which is when the agent does:
+// nobody waits for those who wait for news.
+func (a *Agent) tellClients(ctx context.Context, balancer endpoint.Control) http.HandlerFunc {
+	return agent.Handle(func(r *http.Request, _ nothing) (tickle.List, error) {
+		if err := a.mayMoveLeads(r); err != nil {
+			return tickle.List{}, err
+		}
+		asking, cancel := context.WithCancel(r.Context())
+		defer cancel()
+		defer context.AfterFunc(ctx, cancel)()
+		since, _ := strconv.ParseUint(r.URL.Query().Get("since"), 10, 64) // no number: nothing is known
+		return balancer.Clients(asking, since)
+	})
+}
+
+// learnClients tells this server's balancer whom the others serve at the virtual IP,
+// so that it can reset them when the address comes here. All others are asked, not
+// the holder alone: the one that will be holder next is asked already, and one
+// without clients has no news.
+func (a *Agent) learnClients(ctx context.Context) {
+	if !a.machine.Spec.ServersHoldVIP() {
+		return
+	}
+	a.clientLearner(balancerControl).Run(ctx, a.otherServers)
+}
+
+func (a *Agent) clientLearner(balancer endpoint.Control) tickle.Learner {
+	ask := func(ctx context.Context, server netip.Addr, since uint64) (list tickle.List, err error) {
+		return list, a.agents.Call(ctx, server.String(), newsSince(clientsPath, since), nil, &list)
+	}
+	return tickle.Learner{Ask: ask, Tell: balancer.Tell, Log: a.options.Log}
 }
 
 // linkOf is the interface of a balancer's address. While that is not here, when nothing is

@@ -29,7 +29,6 @@ import (
 	"kuorum/internal/handover"
 	"kuorum/internal/history"
 	"kuorum/internal/host"
-	"kuorum/internal/lease"
 	"kuorum/internal/ledger"
 	"kuorum/internal/loadbalancer"
 	"kuorum/internal/membership"
@@ -135,8 +134,8 @@ func (n *network) settled() {
 func TestBalancersHandOver(t *testing.T) {
 	t.Parallel()
 	v, n := newBalancers(t)
-	var moved lease.Moved
-	if err := v.post(t, "somebody", "lb1", order{lease.MovePath, lease.Order{Program: lease.VIP, To: "lb3"}, &moved}); err != nil || moved.Leader != "lb3" || !n.has("lb3") {
+	var moved agent.LeadMoved
+	if err := v.post(t, "somebody", "lb1", order{agent.LeadPath, agent.LeadOrder{Program: agent.LeadVIP, To: "lb3"}, &moved}); err != nil || moved.Leader != "lb3" || !n.has("lb3") {
 		t.Fatalf("it is at %s: %+v, %v", n.where(), moved, err)
 	}
 	for _, name := range n.order {
@@ -153,7 +152,7 @@ func TestBalancersHandOver(t *testing.T) {
 			t.Errorf("%s remembers %+v", name, got)
 		}
 	}
-	if err := v.post(t, "cp1", "lb3", order{lease.MovePath, lease.Order{Program: lease.VIP, To: "lb2"}, &moved}); err != nil || !n.has("lb2") {
+	if err := v.post(t, "cp1", "lb3", order{agent.LeadPath, agent.LeadOrder{Program: agent.LeadVIP, To: "lb2"}, &moved}); err != nil || !n.has("lb2") {
 		t.Errorf("it is at %s: %v", n.where(), err)
 	}
 }
@@ -164,15 +163,15 @@ func TestBalancersRefuse(t *testing.T) {
 	v, n := newBalancers(t)
 	for _, test := range []struct {
 		caller, at string
-		in         lease.Order
+		in         agent.LeadOrder
 		exit       int
 	}{
-		{"w1", "lb1", lease.Order{Program: lease.VIP, To: "lb2"}, cluster.ExitRefused},
-		{"somebody", "lb2", lease.Order{Program: lease.VIP, To: "lb3"}, cluster.ExitRefused}, // it is not there
-		{"somebody", "lb1", lease.Order{Program: lease.VIP, To: "cp1"}, cluster.ExitUsage},
-		{"somebody", "lb1", lease.Order{Program: cluster.SchedulerName, To: "lb2"}, cluster.ExitUsage},
+		{"w1", "lb1", agent.LeadOrder{Program: agent.LeadVIP, To: "lb2"}, cluster.ExitRefused},
+		{"somebody", "lb2", agent.LeadOrder{Program: agent.LeadVIP, To: "lb3"}, cluster.ExitRefused}, // it is not there
+		{"somebody", "lb1", agent.LeadOrder{Program: agent.LeadVIP, To: "cp1"}, cluster.ExitUsage},
+		{"somebody", "lb1", agent.LeadOrder{Program: cluster.SchedulerName, To: "lb2"}, cluster.ExitUsage},
 	} {
-		err := v.post(t, test.caller, test.at, order{lease.MovePath, test.in, nil})
+		err := v.post(t, test.caller, test.at, order{agent.LeadPath, test.in, nil})
 		problem, ok := errors.AsType[*cluster.Problem](err)
 		if !ok || problem.ExitCode() != test.exit || !n.has("lb1") {
 			t.Errorf("%s may ask %s for %+v, and it is at %s: %v", test.caller, test.at, test.in, n.where(), err)
@@ -286,7 +285,7 @@ func TestJoiningServerWaitsUntilKnown(t *testing.T) {
 			t.Errorf("those who do not answer keep it: %v", err)
 		}
 		close(a.complete)
-		if err := a.known()(t.Context()); err != nil {
+		if err := a.vipHolder().Known(a.joined)(t.Context()); err != nil {
 			t.Errorf("a server of old waits: %v", err)
 		}
 		a.machine.Spec.Spec.Endpoint.Type = cluster.EndpointLocal
@@ -294,19 +293,6 @@ func TestJoiningServerWaitsUntilKnown(t *testing.T) {
 			t.Error("it waits for a virtual IP that there is not")
 		}
 	})
-}
-
-func TestUnaware(t *testing.T) {
-	report := func(name, config string) cluster.NodeReport {
-		return cluster.NodeReport{Name: name, Status: &cluster.NodeStatus{Config: config}}
-	}
-	silent := cluster.NodeReport{Name: "cp2", Error: "no answer"}
-	if err := unaware([]cluster.NodeReport{report("cp1", "new"), silent, report("cp3", "old")}, "cp3", "new"); err != nil {
-		t.Error(err)
-	}
-	if err := unaware([]cluster.NodeReport{report("cp1", "old"), silent, report("cp3", "new")}, "cp3", "new"); err == nil || !strings.Contains(err.Error(), "cp1") {
-		t.Errorf("got %v, want cp1 named", err)
-	}
 }
 
 // TestFileThatIsTakenLater: a program that has begun with its old file, since the new one could not be judged then, reads that.

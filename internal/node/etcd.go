@@ -250,9 +250,9 @@ func (a *Agent) holdBack(processes []supervise.Process) []supervise.Process {
 		case p.Name == "etcd" && a.member != nil && a.member.data != nil:
 			p.May, p.Starting = a.member.data.May, component.PeerPort(a.machine.Node, a.options.Log).Shut
 		case p.Name == "keepalived" && a.vip != nil:
-			p.May = a.known()
+			p.May = a.vipHolder().Known(a.joined)
 		case p.Name == "endpoint" && a.server != nil && a.machine.Spec != nil && a.machine.Spec.ServersHoldVIP():
-			p.May = a.known()
+			p.May = a.vipHolder().Known(a.joined)
 		}
 	}
 	return processes

@@ -2,13 +2,13 @@ package node
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"net"
 	"net/http"
 	"net/netip"
 	"slices"
 	"strconv"
+	"strings"
 	"sync"
 	"syscall"
 	"time"
@@ -18,11 +18,12 @@ import (
 	"kuorum/internal/cluster"
 	"kuorum/internal/component"
 	"kuorum/internal/endpoint"
+	"kuorum/internal/etcd"
+	"kuorum/internal/history"
 	"kuorum/internal/kubeapi"
 	"kuorum/internal/lease"
 	"kuorum/internal/parting"
 	"kuorum/internal/supervise"
-	"kuorum/internal/tickle"
 )
 
 // balancer is where a server reaches an API server also when its own does not work.
@@ -103,27 +104,27 @@ func (a *Agent) mayMoveLeads(r *http.Request) error {
 	return a.commands(r)
 }
 
-func (a *Agent) moveLeader(r *http.Request, in lease.Order) (lease.Moved, error) {
+func (a *Agent) moveLeader(r *http.Request, in agent.LeadOrder) (agent.LeadMoved, error) {
 	if err := a.mayMoveLeads(r); err != nil {
-		return lease.Moved{}, err
+		return agent.LeadMoved{}, err
 	}
-	if in.Program == lease.VIP {
-		return lease.Moved{Leader: in.To}, a.moveVIP(r.Context(), balancerControl, in.To)
+	if in.Program == agent.LeadVIP {
+		return agent.LeadMoved{Leader: in.To}, a.vipServer(balancerControl).Move(r.Context(), in.To)
 	}
 	return a.handOver(r.Context(), in, "handed over by order")
 }
 
 // handOver gives the lead of a program to another server, if it is this one's; why is
 // written down.
-func (a *Agent) handOver(ctx context.Context, o lease.Order, why string) (lease.Moved, error) {
+func (a *Agent) handOver(ctx context.Context, o agent.LeadOrder, why string) (agent.LeadMoved, error) {
 	e, err := a.electionOf(o.Program)
 	if err != nil {
-		return lease.Moved{}, err
+		return agent.LeadMoved{}, err
 	}
 	spec := a.spec.Load()
 	heir, err := lease.Heir(spec, a.agents.Reports(ctx, spec.Servers()), o, a.machine.Node.Name)
 	if err != nil {
-		return lease.Moved{}, err
+		return agent.LeadMoved{}, err
 	}
 	ended := false // it may lead no more
 	hand := lease.Hand{
@@ -133,7 +134,7 @@ func (a *Agent) handOver(ctx context.Context, o lease.Order, why string) (lease.
 			return a.supervisor.Restart(ctx, program, between)
 		},
 		Standby: func(ctx context.Context) error {
-			return a.agents.Call(ctx, heir.Address, lease.StandbyPath, lease.Order{Program: o.Program, To: heir.Name}, nil)
+			return a.agents.Call(ctx, heir.Address, agent.StandbyPath, agent.LeadOrder{Program: o.Program, To: heir.Name}, nil)
 		},
 	}
 	leader, err := hand.Over(ctx, heir.Name)
@@ -141,16 +142,16 @@ func (a *Agent) handOver(ctx context.Context, o lease.Order, why string) (lease.
 		a.options.Log.Info("a lead was handed over", "component", o.Program, "to", heir.Name, "leader", leader)
 		a.explain(ctx, o.Program, e, why)
 	}
-	return lease.Moved{Leader: leader}, err
+	return agent.LeadMoved{Leader: leader}, err
 }
 
 // restartStandby starts this server's standby again, unless it leads by now.
-func (a *Agent) restartStandby(r *http.Request, in lease.Order) (nothing, error) {
+func (a *Agent) restartStandby(r *http.Request, in agent.LeadOrder) (nothing, error) {
 	if err := a.mayMoveLeads(r); err != nil {
 		return nothing{}, err
 	}
-	if in.Program == lease.VIP {
-		return nothing{}, a.expectVIP(r.Context(), in)
+	if in.Program == agent.LeadVIP {
+		return nothing{}, a.vipServer(balancerControl).Expect(r.Context(), in)
 	}
 	e, err := a.electionOf(in.Program)
 	if err != nil {
@@ -215,7 +216,7 @@ func (a *Agent) yieldLeasesOf(ctx context.Context, components []string, does str
 		all.Go(func() {
 			record, err := lease.Read(ctx, a.server.leases, e)
 			if err == nil && record.Holder() == a.machine.Node.Name {
-				_, err = a.handOver(ctx, lease.Order{Program: program}, "handed over, since "+a.machine.Node.Name+" "+does)
+				_, err = a.handOver(ctx, agent.LeadOrder{Program: program}, "handed over, since "+a.machine.Node.Name+" "+does)
 			}
 			if err != nil {
 				a.options.Log.Info("a lead is not handed over", "component", program, "reason", err)
@@ -263,125 +264,106 @@ func (a *Agent) partFrom(balancer endpoint.Control) http.HandlerFunc {
 	})
 }
 
-// askVIP asks this machine's balancer, which knows all of the virtual IP.
-func askVIP(ctx context.Context, address string) *cluster.VIPStatus {
-	var s cluster.VIPStatus
-	if err := endpoint.Ask(ctx, component.EndpointStatus+endpoint.VIPPath, &s); err != nil {
-		return &cluster.VIPStatus{Address: address, Error: err.Error()}
+// historyFile is where the agent writes down who leads.
+const historyFile = component.VarDir + "/history/leaders.jsonl"
+
+// keepHistory writes down who leads until ctx ends. A worker sees nothing of it.
+func (a *Agent) keepHistory(ctx context.Context) {
+	if a.server == nil && a.member == nil {
+		return
 	}
-	return &s
+	w := history.Watch{Book: a.book, Log: a.options.Log, Look: a.sights}
+	w.Run(ctx)
 }
 
-// preparePatience is for the heir of the virtual IP; without an answer the address
-// moves all the same.
-const preparePatience = 2 * time.Second
-
-// moveVIP hands the virtual IP over to another server, if it is here. Connections with
-// it stay alive where that one is prepared for them. The error is a *cluster.Problem:
-// ExitUsage for what is no server, ExitRefused if the balancer does not, ExitNoQuorum
-// if it does not answer.
-func (a *Agent) moveVIP(ctx context.Context, balancer endpoint.Control, to string) error {
-	if a.vip != nil { // here keepalived has it
-		return a.passAddress(ctx, lease.Order{Program: lease.VIP, To: to})
-	}
-	heir, ok := a.spec.Load().Node(to)
-	if !ok || heir.Role != cluster.RoleServer {
-		return &cluster.Problem{What: fmt.Sprintf("%q is no server", to), Exit: cluster.ExitUsage}
-	}
-	order := lease.Order{Program: lease.VIP, To: to, From: a.machine.Node.Name, NoIPv6: a.noIPv6.Load()}
-	preparing, cancel := context.WithTimeout(ctx, preparePatience)
+// sights are who leads as this node can see it at little cost: its own member and its
+// own API server tell, the latter from its cache.
+func (a *Agent) sights(ctx context.Context) []history.Sight {
+	limited, cancel := context.WithTimeout(ctx, probeTime)
 	defer cancel()
-	prepared := a.agents.Call(preparing, heir.Address, lease.StandbyPath, order, nil)
-	if prepared != nil {
-		a.options.Log.Warn("connections with the virtual IP end as it moves", "to", to, "reason", prepared)
+	var list []history.Sight
+	if a.member != nil {
+		list = append(list, a.member.led.look(limited, a.member.etcd)...)
 	}
-	err := balancer.Move(ctx, heir.Address, prepared == nil)
-	switch {
-	case errors.Is(err, endpoint.ErrSilent):
-		return &cluster.Problem{What: "the balancer of " + a.machine.Node.Name + " does not move the virtual IP", Err: err, Do: "kuorum status", Exit: cluster.ExitNoQuorum}
-	case err != nil:
-		return &cluster.Problem{What: "the virtual IP is not moved to " + to, Err: err, Do: "kuorum leader", Exit: cluster.ExitRefused}
+	if a.server == nil {
+		return list
 	}
-	return nil
+	for _, l := range a.server.leaders(limited, a.machine.Spec.Elections()) {
+		list = append(list, sightOf(l))
+	}
+	return list
 }
 
-// expectVIP prepares this server's balancer for the virtual IP of another server.
-func (a *Agent) expectVIP(ctx context.Context, o lease.Order) error {
-	holder, ok := a.spec.Load().Node(o.From)
-	if !ok || holder.Role != cluster.RoleServer {
-		return &cluster.Problem{What: fmt.Sprintf("%q is no server", o.From), Exit: cluster.ExitUsage}
+func sightOf(l cluster.LeaseStatus) history.Sight {
+	return history.Sight{
+		What: ledWord(l.Name), Holder: l.Holder, Term: uint64(max(0, l.Transitions)), //nolint:gosec // not negative
+		Since: l.Since, Renewed: l.Renewed, Lasts: time.Duration(l.Lasts),
 	}
-	return balancerControl.Expect(ctx, holder.Address, o.NoIPv6)
 }
 
-// yieldVIP hands the virtual IP over before this server stops, if it is here, to one
-// whose balancer reaches the API.
-func (a *Agent) yieldVIP(ctx context.Context) {
-	spec := a.spec.Load()
-	if !a.machine.Spec.ServersHoldVIP() {
-		return
-	}
-	if s := askVIP(ctx, ""); s.State != cluster.VIPActive {
-		return
-	}
-	a.passVIP(ctx, balancerControl, a.agents.Reports(ctx, spec.Servers()))
+// ledWord is what a program is called where its leaders are.
+func ledWord(program string) string { return strings.TrimPrefix(program, "kube-") }
+
+// ledMember is who was seen to lead etcd. It is its watcher's own.
+type ledMember struct {
+	id    string
+	sight history.Sight
 }
 
-// passVIP hands the virtual IP over to the first other node that can have it and
-// takes it.
-func (a *Agent) passVIP(ctx context.Context, balancer endpoint.Control, nodes []cluster.NodeReport) {
-	for _, r := range cluster.VIPHeirs(nodes, a.machine.Node.Name) {
-		err := a.moveVIP(ctx, balancer, r.Name)
-		if err == nil {
-			a.options.Log.Info("the virtual IP was handed over", "to", r.Name)
-			return
+// members is a member that is asked, an etcd.Client but for tests.
+type members interface {
+	Statuses(ctx context.Context) []cluster.EtcdStatus
+	Status(ctx context.Context) cluster.EtcdStatus
+	Agrees(ctx context.Context) bool
+}
+
+// look asks for the names of members only when another leads, or in another term.
+func (l *ledMember) look(ctx context.Context, own members) []history.Sight {
+	began := time.Now() // the Book may learn of a handover before it is told of this
+	s := etcd.Newest(own.Statuses(ctx))
+	if s.Error != "" || s.Leader == "" {
+		return nil
+	}
+	if s.Leader != l.id || s.Term != l.sight.Term {
+		if !own.Agrees(ctx) { // a member names a new leader at once, and the term of the last entry that it has applied
+			return nil
 		}
-		a.options.Log.Info("the virtual IP is not handed over", "to", r.Name, "reason", err)
+		s = own.Status(ctx)
+		i := slices.IndexFunc(s.Members, func(m cluster.EtcdMember) bool { return m.ID == s.Leader })
+		if i < 0 || s.Members[i].Name == "" {
+			return nil // a learner does not tell
+		}
+		l.id, l.sight = s.Leader, history.Sight{What: history.Etcd, Holder: s.Members[i].Name, Term: s.Term}
+	}
+	l.sight.Since = began
+	return []history.Sight{l.sight}
+}
+
+// explain writes down why the lead of a program has just gone from here. What came of
+// it is asked for: another server may have taken it by now.
+func (a *Agent) explain(ctx context.Context, program string, e cluster.LeaderElection, why string) {
+	r, err := lease.Read(ctx, a.server.leases, e)
+	if err == nil {
+		err = a.book.Explain(history.Sight{
+			What: ledWord(program), Holder: r.Holder(), Term: uint64(max(0, r.Transitions)), //nolint:gosec // not negative
+			Since: r.Acquired, From: a.machine.Node.Name,
+		}, why)
+	}
+	if err != nil {
+		a.options.Log.Info("why a lead has gone from here is not written down", "component", program, "reason", err)
 	}
 }
 
-// balancerControl is that of this machine's balancer.
-const balancerControl endpoint.Control = component.EndpointSocket
-
-func newsSince(path string, since uint64) string {
-	return path + "?since=" + strconv.FormatUint(since, 10)
-}
-
-// clientsPath answers GET with the clients of the virtual IP here, as
-// endpoint.ClientsPath does. It is for servers, and takes until there is news.
-const clientsPath = "/v1/vip/clients"
-
-// tellClients answers other servers until ctx ends, which is when the agent does:
-// nobody waits for those who wait for news.
-func (a *Agent) tellClients(ctx context.Context, balancer endpoint.Control) http.HandlerFunc {
-	return agent.Handle(func(r *http.Request, _ nothing) (tickle.List, error) {
-		if err := a.mayMoveLeads(r); err != nil {
-			return tickle.List{}, err
+// tellHistory answers history.Path.
+func (a *Agent) tellHistory(*http.Request, nothing) (history.Account, error) {
+	return a.book.Account(func(address string) string {
+		for _, n := range a.spec.Load().Spec.Nodes {
+			if n.Address == address {
+				return n.Name
+			}
 		}
-		asking, cancel := context.WithCancel(r.Context())
-		defer cancel()
-		defer context.AfterFunc(ctx, cancel)()
-		since, _ := strconv.ParseUint(r.URL.Query().Get("since"), 10, 64) // no number: nothing is known
-		return balancer.Clients(asking, since)
+		return ""
 	})
-}
-
-// learnClients tells this server's balancer whom the others serve at the virtual IP,
-// so that it can reset them when the address comes here. All others are asked, not
-// the holder alone: the one that will be holder next is asked already, and one
-// without clients has no news.
-func (a *Agent) learnClients(ctx context.Context) {
-	if !a.machine.Spec.ServersHoldVIP() {
-		return
-	}
-	a.clientLearner(balancerControl).Run(ctx, a.otherServers)
-}
-
-func (a *Agent) clientLearner(balancer endpoint.Control) tickle.Learner {
-	ask := func(ctx context.Context, server netip.Addr, since uint64) (list tickle.List, err error) {
-		return list, a.agents.Call(ctx, server.String(), newsSince(clientsPath, since), nil, &list)
-	}
-	return tickle.Learner{Ask: ask, Tell: balancer.Tell, Log: a.options.Log}
 }
 
 // otherServers are where they are now.

@@ -18,9 +18,9 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"github.com/google/go-cmp/cmp/cmpopts"
 
+	"kuorum/internal/agent"
 	"kuorum/internal/cluster"
 	"kuorum/internal/history"
-	"kuorum/internal/lease"
 	"kuorum/internal/supervise"
 )
 
@@ -209,19 +209,19 @@ func TestHandOver(t *testing.T) {
 	pid := func(name string) int { return v.agents[name].supervisor.States()[0].PID }
 	first, second := pid("cp1"), pid("cp2")
 
-	var moved lease.Moved
-	err := v.post(t, "w1", "cp1", order{lease.MovePath, lease.Order{Program: cluster.SchedulerName}, &moved})
+	var moved agent.LeadMoved
+	err := v.post(t, "w1", "cp1", order{agent.LeadPath, agent.LeadOrder{Program: cluster.SchedulerName}, &moved})
 	if !isRefused(err) || pid("cp1") != first {
 		t.Errorf("a worker has moved the lead: %v", err)
 	}
-	if err := v.post(t, "cp2", "cp1", order{lease.MovePath, lease.Order{Program: "etcd"}, &moved}); err == nil || pid("cp1") != first {
+	if err := v.post(t, "cp2", "cp1", order{agent.LeadPath, agent.LeadOrder{Program: "etcd"}, &moved}); err == nil || pid("cp1") != first {
 		t.Errorf("there is no lease of etcd: %v", err)
 	}
 	// cp2 does not lead: nothing happens there, and the caller hears who does.
-	if err := v.post(t, "somebody", "cp2", order{lease.MovePath, lease.Order{Program: cluster.SchedulerName, To: "cp1"}, &moved}); err != nil || moved.Leader != "cp1" || pid("cp2") != second {
+	if err := v.post(t, "somebody", "cp2", order{agent.LeadPath, agent.LeadOrder{Program: cluster.SchedulerName, To: "cp1"}, &moved}); err != nil || moved.Leader != "cp1" || pid("cp2") != second {
 		t.Errorf("got %+v, %v", moved, err)
 	}
-	if err := v.post(t, "somebody", "cp1", order{lease.MovePath, lease.Order{Program: cluster.SchedulerName}, &moved}); err != nil || moved.Leader != "cp2" || e.of() != "cp2_2" {
+	if err := v.post(t, "somebody", "cp1", order{agent.LeadPath, agent.LeadOrder{Program: cluster.SchedulerName}, &moved}); err != nil || moved.Leader != "cp2" || e.of() != "cp2_2" {
 		t.Errorf("got %+v, %v, and %s leads", moved, err, e.of())
 	}
 	for _, name := range []string{"cp1", "cp2"} {
@@ -240,7 +240,7 @@ func TestHandOver(t *testing.T) {
 	}
 	// A standby that leads by now is left alone.
 	leading := pid("cp2")
-	if err := v.post(t, "cp1", "cp2", order{lease.StandbyPath, lease.Order{Program: cluster.SchedulerName}, nil}); err != nil || pid("cp2") != leading {
+	if err := v.post(t, "cp1", "cp2", order{agent.StandbyPath, agent.LeadOrder{Program: cluster.SchedulerName}, nil}); err != nil || pid("cp2") != leading {
 		t.Errorf("the leader was restarted as a standby: %v", err)
 	}
 	v.agents["cp2"].yieldLeads(t.Context())

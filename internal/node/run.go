@@ -199,20 +199,6 @@ func await(ctx context.Context, most time.Duration, so func() bool) {
 	}
 }
 
-// dropAddresses is for when those that hold the virtual IP and the addresses of Services have ended. One that had to be killed, or was
-// dead already, has left them here, where the kernel would answer for them beside their next holder.
-func (a *Agent) dropAddresses() {
-	spec := a.spec.Load()
-	all := append(spec.Spec.Network.LoadBalancers.Pool(), spec.VIPs()...)
-	err := host.DropAddresses(all)
-	if a.server != nil && a.server.forgetVIP != nil && spec.ServersHoldVIP() {
-		err = errors.Join(err, a.server.forgetVIP(spec.VIPs()))
-	}
-	if err != nil {
-		a.options.Log.Warn("this machine may answer for addresses of the cluster until it starts again", "error", err)
-	}
-}
-
 // forgetNetwork removes what this node had from its cluster outside of kuorum's own directories: the next one has
 // other addresses.
 func (a *Agent) forgetNetwork(ctx context.Context) error {
@@ -367,21 +353,6 @@ func resolver(file string) string {
 		return ""
 	}
 	return file
-}
-
-// dropVIP is for a server that was removed without having withdrawn: the others do not
-// listen to it any more and take the virtual IP, so its balancer ends first of all, after
-// those that give their leases up through it.
-func (a *Agent) dropVIP(ctx context.Context) {
-	if !a.machine.Spec.ServersHoldVIP() || a.server == nil {
-		return
-	}
-	defer a.dropAddresses()
-	for _, name := range []string{cluster.ControllerManagerName, cluster.SchedulerName, "endpoint"} {
-		if err := a.stopOnly(ctx, name); err != nil {
-			a.options.Log.Warn("cannot stop a component of a removed server", "component", name, "error", err)
-		}
-	}
 }
 
 // stopOnly ends one component, while the supervisor does not run.

@@ -9,7 +9,6 @@ import (
 	"net/http"
 	"net/netip"
 	"slices"
-	"strings"
 	"sync"
 	"syscall"
 	"time"
@@ -30,6 +29,7 @@ import (
 	"kuorum/internal/pause"
 	"kuorum/internal/pki"
 	"kuorum/internal/supervise"
+	"kuorum/internal/vip"
 )
 
 // askAPI is how long the agent waits for an answer of its API server.
@@ -71,12 +71,11 @@ func (a *Agent) Status(ctx context.Context) cluster.NodeStatus {
 		all.Go(func() { s.Leaders = a.server.leaders(ctx, a.machine.Spec.Elections()) })
 	}
 	if a.server != nil && a.machine.Spec.ServersHoldVIP() {
-		all.Go(func() { s.VIP = askVIP(ctx, a.machine.Spec.Spec.Endpoint.Address) })
+		all.Go(func() { s.VIP = vip.Ask(ctx, a.machine.Spec.Spec.Endpoint.Address) })
 	}
 	if a.vip != nil {
 		all.Go(func() {
-			vip := a.vip.Status(ctx)
-			s.VIP = &vip
+			s.VIP = new(a.vip.Status(ctx))
 		})
 	}
 	if a.server != nil && a.server.external != nil {
@@ -140,81 +139,6 @@ func (s *server) leaders(ctx context.Context, elections map[string]cluster.Leade
 		}
 	}
 	return leases
-}
-
-// historyFile is where the agent writes down who leads.
-const historyFile = component.VarDir + "/history/leaders.jsonl"
-
-// keepHistory writes down who leads until ctx ends. A worker sees nothing of it.
-func (a *Agent) keepHistory(ctx context.Context) {
-	if a.server == nil && a.member == nil {
-		return
-	}
-	w := history.Watch{Book: a.book, Log: a.options.Log, Look: a.sights}
-	w.Run(ctx)
-}
-
-// sights are who leads as this node can see it at little cost: its own member and its
-// own API server tell, the latter from its cache.
-func (a *Agent) sights(ctx context.Context) []history.Sight {
-	limited, cancel := context.WithTimeout(ctx, probeTime)
-	defer cancel()
-	var list []history.Sight
-	if a.member != nil {
-		list = append(list, a.member.led.look(limited, a.member.etcd)...)
-	}
-	if a.server == nil {
-		return list
-	}
-	for _, l := range a.server.leaders(limited, a.machine.Spec.Elections()) {
-		list = append(list, sightOf(l))
-	}
-	return list
-}
-
-func sightOf(l cluster.LeaseStatus) history.Sight {
-	return history.Sight{
-		What: ledWord(l.Name), Holder: l.Holder, Term: uint64(max(0, l.Transitions)), //nolint:gosec // not negative
-		Since: l.Since, Renewed: l.Renewed, Lasts: time.Duration(l.Lasts),
-	}
-}
-
-// ledWord is what a program is called where its leaders are.
-func ledWord(program string) string { return strings.TrimPrefix(program, "kube-") }
-
-// ledMember is who was seen to lead etcd. It is its watcher's own.
-type ledMember struct {
-	id    string
-	sight history.Sight
-}
-
-// members is a member that is asked, an etcd.Client but for tests.
-type members interface {
-	Statuses(ctx context.Context) []cluster.EtcdStatus
-	Status(ctx context.Context) cluster.EtcdStatus
-	Agrees(ctx context.Context) bool
-}
-
-// look asks for the names of members only when another leads, or in another term.
-func (l *ledMember) look(ctx context.Context, own members) []history.Sight {
-	began := time.Now() // the Book may learn of a handover before it is told of this
-	s := etcd.Newest(own.Statuses(ctx))
-	if s.Error != "" || s.Leader == "" {
-		return nil
-	}
-	if s.Leader != l.id || s.Term != l.sight.Term {
-		if !own.Agrees(ctx) { // a member names a new leader at once, and the term of the last entry that it has applied
-			return nil
-		}
-		s = own.Status(ctx)
-		i := slices.IndexFunc(s.Members, func(m cluster.EtcdMember) bool { return m.ID == s.Leader })
-		if i < 0 || s.Members[i].Name == "" {
-			return nil // a learner does not tell
-		}
-		l.id, l.sight = s.Leader, history.Sight{What: history.Etcd, Holder: s.Members[i].Name, Term: s.Term}
-	}
-	l.sight.Since = began
-	return []history.Sight{l.sight}
 }
 
 // shedLead has another member lead etcd when this machine's link comes and goes.
@@ -340,33 +264,6 @@ func (a *Agent) beginLull(balancer endpoint.Control) http.HandlerFunc {
 			}
 		}
 		return nothing{}, balancer.Lull(r.Context())
-	})
-}
-
-// explain writes down why the lead of a program has just gone from here. What came of
-// it is asked for: another server may have taken it by now.
-func (a *Agent) explain(ctx context.Context, program string, e cluster.LeaderElection, why string) {
-	r, err := lease.Read(ctx, a.server.leases, e)
-	if err == nil {
-		err = a.book.Explain(history.Sight{
-			What: ledWord(program), Holder: r.Holder(), Term: uint64(max(0, r.Transitions)), //nolint:gosec // not negative
-			Since: r.Acquired, From: a.machine.Node.Name,
-		}, why)
-	}
-	if err != nil {
-		a.options.Log.Info("why a lead has gone from here is not written down", "component", program, "reason", err)
-	}
-}
-
-// tellHistory answers history.Path.
-func (a *Agent) tellHistory(*http.Request, nothing) (history.Account, error) {
-	return a.book.Account(func(address string) string {
-		for _, n := range a.spec.Load().Spec.Nodes {
-			if n.Address == address {
-				return n.Name
-			}
-		}
-		return ""
 	})
 }
 

@@ -39,7 +39,7 @@ func TestMoveVIP(t *testing.T) {
 	v := newVillage(t)
 	cp1, cp2 := v.agents["cp1"], v.agents["cp2"]
 	moves := func(to string, balancer endpoint.Control) (code int, says string) {
-		err := cp1.moveVIP(t.Context(), balancer, to)
+		err := cp1.vipServer(balancer).Move(t.Context(), to)
 		if err == nil {
 			return cluster.ExitOK, ""
 		}
@@ -123,7 +123,7 @@ func TestPassVIP(t *testing.T) {
 				}
 				reports = append(reports, r)
 			}
-			a.passVIP(t.Context(), v.control("w1"), append(reports,
+			a.vipHolder().Pass(t.Context(), a.vipServer(v.control("w1")), append(reports,
 				cluster.NodeReport{Name: "cp2", Status: &cluster.NodeStatus{}}, cluster.NodeReport{Name: "cp2", Status: &cluster.NodeStatus{VIP: &backup, Stopping: true}}))
 			if diff := cmp.Diff(tc.want, asked); diff != "" {
 				t.Errorf("asked (-want +got):\n%s", diff)
