@@ -3,6 +3,7 @@ package doctor
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"net"
 	"net/netip"
 	"strings"
@@ -39,6 +40,26 @@ func FitsNetwork(n cluster.Network, node cluster.Node, vip netip.Addr) error {
 		return w.lacksIPv6(n, "it could not answer at spec.endpoint.vip.ipv6, which balancers hold in turns")
 	}
 	return nil
+}
+
+// FitsRoutes is the part of FitsNetwork that a lab's host can answer: nil unless it has a route into a range of pods or Services that
+// somebody has chosen. A lab would not mind, but machines in the host's network could not join. Ranges that are as in usual are not looked at.
+func FitsRoutes(n, usual cluster.Network) (err error) {
+	ranges := map[string]string{"ipv6.services": n.IPv6.Services, "ipv6.pods": n.IPv6.Pods}
+	if n.Services != usual.Services {
+		ranges["services"] = n.Services
+	}
+	if n.Pods != usual.Pods {
+		ranges["pods"] = n.Pods
+	}
+	if !n.ConnectsPods() {
+		maps.DeleteFunc(ranges, func(field, _ string) bool { return strings.HasSuffix(field, "pods") })
+	}
+	var w wiring
+	if w.routes, err = host.Routes(); err != nil {
+		return fmt.Errorf("cannot compare this machine's routes with the cluster's network: %w", err)
+	}
+	return w.leavesFree(n, ranges)
 }
 
 // ownsNone is nil if none of a cluster's virtual addresses of IPv6 is this machine's own, which cluster.yaml cannot tell. Else

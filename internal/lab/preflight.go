@@ -39,6 +39,19 @@ func notOnSwitch(spec *cluster.Spec) error {
 	}
 }
 
+// fitsRoutes refuses a new lab whose cluster.yaml has ranges that the host uses. One that exists starts in whatever network the host is by now, and
+// the defaults do anywhere: they are nobody's plan for real machines.
+func (l *Lab) fitsRoutes(spec *cluster.Spec) error {
+	if files, _ := os.ReadDir(l.dir); len(files) > 0 {
+		return nil
+	}
+	usual, err := cluster.New(l.Name, 1, 0)
+	if err != nil {
+		return err
+	}
+	return doctor.FitsRoutes(spec.Spec.Network, usual.Spec.Network)
+}
+
 // checkHost refuses what could not work before anything is made, in the words
 // of `kuorum doctor`.
 func checkHost(ctx context.Context, root string, spec *cluster.Spec, l *Lab) error {
@@ -63,7 +76,7 @@ func checkHost(ctx context.Context, root string, spec *cluster.Spec, l *Lab) err
 	if _, running := l.Running(); running {
 		return nil // it has what it needs
 	}
-	if err := cmp.Or(notTooMany(len(spec.Spec.Nodes)), notOnSwitch(spec)); err != nil {
+	if err := cmp.Or(notTooMany(len(spec.Spec.Nodes)), notOnSwitch(spec), l.fitsRoutes(spec)); err != nil {
 		return err
 	}
 	need := l.Need(spec)
