@@ -3,7 +3,6 @@ package doctor
 import (
 	"cmp"
 	"fmt"
-	"maps"
 	"net"
 	"net/netip"
 	"strings"
@@ -42,24 +41,14 @@ func FitsNetwork(n cluster.Network, node cluster.Node, vip netip.Addr) error {
 	return nil
 }
 
-// FitsRoutes is the part of FitsNetwork that a lab's host can answer: nil unless it has a route into a range of pods or Services that
-// somebody has chosen. A lab would not mind, but machines in the host's network could not join. Ranges that are as in usual are not looked at.
-func FitsRoutes(n, usual cluster.Network) (err error) {
-	ranges := map[string]string{"ipv6.services": n.IPv6.Services, "ipv6.pods": n.IPv6.Pods}
-	if n.Services != usual.Services {
-		ranges["services"] = n.Services
-	}
-	if n.Pods != usual.Pods {
-		ranges["pods"] = n.Pods
-	}
-	if !n.ConnectsPods() {
-		maps.DeleteFunc(ranges, func(field, _ string) bool { return strings.HasSuffix(field, "pods") })
-	}
-	var w wiring
-	if w.routes, err = host.Routes(); err != nil {
+// FitsRoutes is the part of FitsNetwork that a lab's host can answer: nil unless it has a route into a range of pods or Services.
+// Machines in the host's network could not join such a cluster.
+func FitsRoutes(n cluster.Network) error {
+	routes, err := host.Routes()
+	if err != nil {
 		return fmt.Errorf("cannot compare this machine's routes with the cluster's network: %w", err)
 	}
-	return w.leavesFree(n, ranges)
+	return wiring{routes: routes}.leavesFree(n)
 }
 
 // ownsNone is nil if none of a cluster's virtual addresses of IPv6 is this machine's own, which cluster.yaml cannot tell. Else
@@ -119,19 +108,14 @@ func (w wiring) fits(n cluster.Network) error {
 	if n.DualStack() && !w.ipv6 {
 		return w.lacksIPv6(n, "pods of this cluster have IPv6, which its nodes carry between their own addresses in spec.network.ipv6.nodes")
 	}
-	ranges := map[string]string{"services": n.Services, "ipv6.services": n.IPv6.Services}
-	if !n.ConnectsPods() { // packets of pods, and their routes, are somebody else's
-		return w.leavesFree(n, ranges)
-	}
-	if w.mtu < n.MTU {
+	if n.ConnectsPods() && w.mtu < n.MTU {
 		return &cluster.Problem{
 			What: fmt.Sprintf("the link %s has an MTU of %d, and spec.network.mtu is %d", w.link, w.mtu, n.MTU),
 			Why:  "large packets from the pods of other nodes would be lost on it",
 			Do:   fmt.Sprintf("ip link set %s mtu %d    (if its network carries that; else the cluster needs a lower one)", w.link, n.MTU), Exit: cluster.ExitRefused,
 		}
 	}
-	ranges["pods"], ranges["ipv6.pods"] = n.Pods, n.IPv6.Pods
-	return w.leavesFree(n, ranges)
+	return w.leavesFree(n)
 }
 
 func (w wiring) lacksIPv6(n cluster.Network, why string) error {
@@ -141,8 +125,12 @@ func (w wiring) lacksIPv6(n cluster.Network, why string) error {
 	}
 }
 
-// leavesFree refuses routes into ranges, which are by their fields. Wider ones, such as the default route, give way to the cluster's own.
-func (w wiring) leavesFree(n cluster.Network, ranges map[string]string) error {
+// leavesFree refuses routes into the cluster's ranges. Wider ones, such as the default route, give way to the cluster's own.
+func (w wiring) leavesFree(n cluster.Network) error {
+	ranges := map[string]string{"services": n.Services, "ipv6.services": n.IPv6.Services}
+	if n.ConnectsPods() { // else packets of pods, and their routes, are somebody else's
+		ranges["pods"], ranges["ipv6.pods"] = n.Pods, n.IPv6.Pods
+	}
 	for _, r := range w.routes {
 		for field, text := range ranges {
 			taken, none := netip.ParsePrefix(text)

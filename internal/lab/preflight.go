@@ -39,17 +39,12 @@ func notOnSwitch(spec *cluster.Spec) error {
 	}
 }
 
-// fitsRoutes refuses a new lab whose cluster.yaml has ranges that the host uses. One that exists starts in whatever network the host is by now, and
-// the defaults do anywhere: they are nobody's plan for real machines.
+// fitsRoutes refuses a new lab whose cluster.yaml has ranges that the host uses. One that exists starts in whatever network the host is by now.
 func (l *Lab) fitsRoutes(spec *cluster.Spec) error {
 	if files, _ := os.ReadDir(l.dir); len(files) > 0 {
 		return nil
 	}
-	usual, err := cluster.New(l.Name, 1, 0)
-	if err != nil {
-		return err
-	}
-	return doctor.FitsRoutes(spec.Spec.Network, usual.Spec.Network)
+	return doctor.FitsRoutes(spec.Spec.Network)
 }
 
 // checkHost refuses what could not work before anything is made, in the words
