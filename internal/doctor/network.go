@@ -2,6 +2,7 @@ package doctor
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"net"
 	"net/netip"
@@ -48,7 +49,12 @@ func FitsRoutes(n cluster.Network) error {
 	if err != nil {
 		return fmt.Errorf("cannot compare this machine's routes with the cluster's network: %w", err)
 	}
-	return wiring{routes: routes}.leavesFree(n)
+	err = wiring{routes: routes}.leavesFree(n)
+	if problem, ok := errors.AsType[*cluster.Problem](err); ok {
+		problem.Why = "machines in this one's network could not join a cluster with that range"
+		problem.Do = "give that field another range in a cluster.yaml, then: kuorum up -f cluster.yaml"
+	}
+	return err
 }
 
 // ownsNone is nil if none of a cluster's virtual addresses of IPv6 is this machine's own, which cluster.yaml cannot tell. Else
