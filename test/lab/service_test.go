@@ -230,7 +230,7 @@ func TestPodNetworkHeals(t *testing.T) {
 	}
 	near, _ := on("cp2")
 	far, address := on("cp1")
-	const chains = "nft list chain ip kube-proxy services && nft list chain ip kube-proxy masquerading && nft list table ip flannel-ipv4 && " +
+	const chains = "nft list chain ip kube-proxy services && nft list chain ip6 kube-proxy services && nft list chain ip kube-proxy masquerading && nft list table ip flannel-ipv4 && " +
 		"nft list table ip kuorum-dns && nft list table ip kuorum-api && nft list table ip kuorum-loopback && nft list chain ip kuorum-connect postrouting"
 	rules := l.on(t, "cp2", "sh", "-c", chains)
 	unharmed := l.podNetwork(t, "cp3").keep(t, address+":8080")
