@@ -24,6 +24,7 @@ func damages() []damage {
 	)
 	return []damage{
 		{"link", overlay + `ip link delete $link; done`},
+		{"pod-link", `for link in $(ls /sys/class/net | grep ^veth); do ip link delete $link; done`},
 		{"routes", `ip route flush root 10.244.0.0/16 proto boot; ip -6 route flush root fd00::/8 proto boot`},
 		{"neighbours", overlay + `ip neighbour flush dev $link nud permanent; done`},
 		{"ruleset", `nft flush ruleset`},

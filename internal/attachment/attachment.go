@@ -1,5 +1,5 @@
-// Package attachment brings back what the CNI plugins have made once, as a pod started, when somebody has removed it: the route to
-// the pod, and the rules of its hostPorts. For those portmap is called again, as the container runtime has called it then (ADR 0075).
+// Package attachment brings back what the CNI plugins have made once, as a pod started, when somebody has removed it: the pod's link,
+// the route to it, and the rules of its hostPorts. For those portmap is called again, as the container runtime has called it then (ADR 0075, 0078).
 package attachment
 
 import (
@@ -17,30 +17,34 @@ import (
 
 const (
 	lookEvery = 5 * time.Second
-	// ending is longer than a pod that ends is in the cache without its rules, as a rule.
+	// ending is longer than a pod that ends is in the cache without its rules or its link, as a rule.
 	ending = time.Second
 )
 
 // Keeper looks after the pods of one machine.
 type Keeper struct {
-	cache string
-	log   *slog.Logger
-	// These two are host.Destinations and host.RouteByLink.
+	cache     string
+	addresses string // the directory of host-local
+	log       *slog.Logger
+	// These four are the kernel, as package host has it.
 	destinations func() ([]netip.Prefix, error)
 	route        func(link string, own, to netip.Addr) (bool, error)
+	addVeth      func(host.Veth) error
+	removeLinks  func(name string) error
 	// owners has the ID of its pod for each rule of that family.
 	owners func(nftable.Family) ([]string, error)
-	call   func(ctx context.Context, command string, p pod) error
+	call   func(ctx context.Context, plugin, command string, p pod) error
 
 	restored map[string]pod // by ID, until they have left the cache
 	failed   string         // as it was logged
 }
 
-// New is the Keeper that calls the program at portmap. It touches nothing.
-func New(portmap string, log *slog.Logger) *Keeper {
+// New is the Keeper that calls the CNI plugins in one directory, and reads the records of host-local in another. It touches nothing.
+func New(plugins, addresses string, log *slog.Logger) *Keeper {
 	return &Keeper{
-		cache: cache, log: log, destinations: host.Destinations, route: host.RouteByLink,
-		owners: owners, call: plugin(portmap).call, restored: map[string]pod{},
+		cache: cache, addresses: addresses, log: log,
+		destinations: host.Destinations, route: host.RouteByLink, addVeth: host.AddVeth, removeLinks: host.RemoveLinks,
+		owners: owners, call: pluginDir(plugins).call, restored: map[string]pod{},
 	}
 }
 
@@ -48,7 +52,7 @@ func New(portmap string, log *slog.Logger) *Keeper {
 func (k *Keeper) Run(ctx context.Context) {
 	for more := true; more; more = pause.For(ctx, lookEvery) {
 		pods := cached(k.cache)
-		switch err := errors.Join(k.keepRoutes(pods), k.keepPorts(ctx, withPorts(pods))); {
+		switch err := errors.Join(k.keepLinks(ctx, pods), k.keepPorts(ctx, withPorts(pods))); {
 		case err == nil:
 			k.failed = ""
 		case err.Error() != k.failed && ctx.Err() == nil:
@@ -61,15 +65,26 @@ func (k *Keeper) Run(ctx context.Context) {
 func (k *Keeper) keepPorts(ctx context.Context, pods []pod) error {
 	swept := k.sweep(ctx, pods)
 	lost, err := k.lacking(pods)
-	if err != nil || len(lost) == 0 || !pause.For(ctx, ending) {
+	if err != nil {
 		return errors.Join(swept, err)
 	}
-	lost, err = k.lacking(slices.DeleteFunc(cached(k.cache), func(p pod) bool { return !p.among(lost) }))
+	lost, err = k.lacking(k.lasting(ctx, lost))
 	errs := []error{swept, err}
 	for _, p := range lost {
-		errs = append(errs, k.restore(ctx, p))
+		err := k.restore(ctx, p)
+		if errs = append(errs, err); err == nil {
+			k.log.Warn("somebody had removed the rules of a pod's hostPorts, which are back", "sandbox", p.ID)
+		}
 	}
 	return errors.Join(errs...)
+}
+
+// lasting are those of the pods that have not ended a moment later, for which it waits if there are any.
+func (k *Keeper) lasting(ctx context.Context, pods []pod) []pod {
+	if len(pods) == 0 || !pause.For(ctx, ending) {
+		return nil
+	}
+	return slices.DeleteFunc(cached(k.cache), func(p pod) bool { return !p.among(pods) })
 }
 
 // lacking are those of the pods that have fewer rules than they should. Without pods the kernel is not asked.
@@ -95,17 +110,17 @@ func (k *Keeper) lacking(pods []pod) (lost []pod, err error) {
 	return lost, nil
 }
 
-// restore first removes what is left of the pod's rules: portmap would add them a second time.
 func (k *Keeper) restore(ctx context.Context, p pod) error {
 	k.restored[p.ID] = p
-	if err := k.call(ctx, "DEL", p); err != nil {
+	return k.repeat(ctx, portmap, p)
+}
+
+// repeat first has the plugin remove what is left of its work: it would add that a second time.
+func (k *Keeper) repeat(ctx context.Context, plugin string, p pod) error {
+	if err := k.call(ctx, plugin, "DEL", p); err != nil {
 		return err
 	}
-	if err := k.call(ctx, "ADD", p); err != nil {
-		return err
-	}
-	k.log.Warn("somebody had removed the rules of a pod's hostPorts, which are back", "sandbox", p.ID)
-	return nil
+	return k.call(ctx, plugin, "ADD", p)
 }
 
 // sweep removes the rules of restored pods that have ended. The runtime may have done so just before they came back, and they
@@ -115,7 +130,7 @@ func (k *Keeper) sweep(ctx context.Context, living []pod) error {
 		if p.among(living) {
 			continue
 		}
-		if err := k.call(ctx, "DEL", p); err != nil {
+		if err := k.call(ctx, portmap, "DEL", p); err != nil {
 			return err
 		}
 		delete(k.restored, id)

@@ -19,11 +19,12 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"kuorum/internal/host"
 	"kuorum/internal/nftable"
 )
 
 const (
-	plugins = `{"cniVersion":"1.0.0","name":"kuorum","plugins":[{"type":"ptp"},{"type":"portmap","backend":"nftables"}]}`
+	plugins = `{"cniVersion":"1.0.0","name":"kuorum","plugins":[{"type":"ptp","mtu":1450},{"type":"portmap","backend":"nftables"}]}`
 	web     = `{"HostPort":81,"ContainerPort":8080,"Protocol":"tcp","HostIP":""}`
 	four    = `{"address":"10.244.0.2/24"}`
 	six     = `{"address":"fd44::2/64"}`
@@ -40,14 +41,31 @@ type machine struct {
 	mu     sync.Mutex
 	rules  []string
 	calls  []string
-	broken error // portmap
+	broken error                // the plugins
+	links  map[string]host.Veth // by name
 }
 
-// cache writes a file as containerd does.
+// cache is for a pod without a link.
 func (m *machine) cache(id, namespace, ports, addresses string) {
 	m.t.Helper()
-	text := fmt.Sprintf(`{"kind":"cniCacheV1","containerId":%q,"config":%q,"ifName":"eth0","netns":%q,"capabilityArgs":{"portMappings":[%s]},"result":{"ips":[%s]}}`,
-		id, base64.StdEncoding.EncodeToString([]byte(plugins)), namespace, ports, addresses)
+	m.write(id, namespace, `"portMappings":[`+ports+`]`, `"ips":[`+addresses+`]`)
+}
+
+// attach is for a pod whose link has its name, and is not there.
+func (m *machine) attach(id, address, capabilities string) {
+	m.t.Helper()
+	if err := os.WriteFile(filepath.Join(m.dir, address), []byte(id+"\r\neth0"), 0o600); err != nil {
+		m.t.Fatal(err)
+	}
+	m.write(id, m.dir, capabilities, `"ips":[{"address":"`+address+`/24","gateway":"10.244.0.1"}],
+		"interfaces":[{"name":"`+id+`","mac":"02:00:00:00:00:01"},{"name":"eth0","mac":"02:00:00:00:00:02","sandbox":"/run/netns/x"}]`)
+}
+
+// write makes a file as containerd does.
+func (m *machine) write(id, namespace, capabilities, result string) {
+	m.t.Helper()
+	text := fmt.Sprintf(`{"kind":"cniCacheV1","containerId":%q,"config":%q,"ifName":"eth0","netns":%q,"capabilityArgs":{%s},"result":{%s}}`,
+		id, base64.StdEncoding.EncodeToString([]byte(plugins)), namespace, capabilities, result)
 	if err := os.WriteFile(filepath.Join(m.dir, id), []byte(text), 0o600); err != nil {
 		m.t.Fatal(err)
 	}
@@ -69,12 +87,14 @@ func (m *machine) owners(f nftable.Family) ([]string, error) {
 	return slices.Clone(m.rules), nil
 }
 
-func (m *machine) call(_ context.Context, command string, p pod) error {
+func (m *machine) call(_ context.Context, plugin, command string, p pod) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	switch {
 	case m.broken != nil:
 		return m.broken
+	case plugin != portmap:
+		command = plugin + " " + command
 	case command == "ADD":
 		m.rules = append(m.rules, p.ID)
 	default:
@@ -84,13 +104,38 @@ func (m *machine) call(_ context.Context, command string, p pod) error {
 	return nil
 }
 
+func (m *machine) addVeth(v host.Veth) error {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.links[v.Name], m.calls = v, append(m.calls, "link "+v.Name)
+	return nil
+}
+
+func (m *machine) removeLinks(name string) error {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	delete(m.links, name)
+	m.calls = append(m.calls, "remove "+name)
+	return nil
+}
+
+// route finds the route there with its link.
+func (m *machine) route(link string, _, _ netip.Addr) (bool, error) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if _, there := m.links[link]; !there {
+		return false, host.ErrNoLink
+	}
+	return false, nil
+}
+
 func (m *machine) set(broken error, rules ...string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.broken, m.rules = broken, rules
 }
 
-// after lets time pass, in which portmap must get these calls.
+// after lets time pass, in which there must be these calls.
 func (m *machine) after(d time.Duration, want ...string) {
 	m.t.Helper()
 	<-time.After(d)
@@ -107,12 +152,13 @@ func (m *machine) after(d time.Duration, want ...string) {
 func onMachine(t *testing.T, do func(*machine)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
-		m := &machine{t: t, dir: t.TempDir(), rules: []string{"a", "b"}}
+		m := &machine{t: t, dir: t.TempDir(), rules: []string{"a", "b"}, links: map[string]host.Veth{}}
 		m.cache("a", m.dir, web, four)
 		m.cache("b", m.dir, web, four)
-		k := New("", slog.New(slog.NewTextHandler(&m.log, nil)))
+		k := New("", "", slog.New(slog.NewTextHandler(&m.log, nil)))
 		k.cache, k.owners, k.call = filepath.Join(m.dir, "*"), m.owners, m.call
-		k.destinations = func() ([]netip.Prefix, error) { return nil, nil } // these pods have no links
+		k.destinations = func() ([]netip.Prefix, error) { return nil, nil }
+		k.addresses, k.route, k.addVeth, k.removeLinks = m.dir, m.route, m.addVeth, m.removeLinks
 		go k.Run(t.Context())
 		m.after(0)
 		do(m)
@@ -191,7 +237,7 @@ func TestLostRoutesComeBack(t *testing.T) {
 		return pod{ID: id, Result: fmt.Appendf(nil, `{"interfaces":[{"name":%q},{"name":"eth0","sandbox":"/run/netns/x"}],"ips":[%s]}`, link, strings.Join(addresses, ","))}
 	}
 	var made []string
-	k := New("", slog.New(slog.DiscardHandler))
+	k := New("", "", slog.New(slog.DiscardHandler))
 	k.destinations = func() ([]netip.Prefix, error) {
 		return []netip.Prefix{netip.MustParsePrefix("10.244.0.0/24"), netip.MustParsePrefix("10.244.0.2/32")}, nil
 	}
@@ -201,7 +247,7 @@ func TestLostRoutesComeBack(t *testing.T) {
 		}
 		return true, nil
 	}
-	err := k.keepRoutes([]pod{
+	err := k.keepLinks(t.Context(), []pod{
 		attached("failing", "veth0", `{"address":"10.244.0.9/24","gateway":"10.244.0.1"}`),
 		attached("half", "veth1", four, `{"address":"fd44::2/64","gateway":"fd44::1"}`),
 		{ID: "unreadable", Result: []byte(`{"ips":7}`)},
@@ -212,4 +258,33 @@ func TestLostRoutesComeBack(t *testing.T) {
 	if err == nil || !strings.Contains(err.Error(), "sandbox failing: no memory") {
 		t.Errorf("it says %v", err)
 	}
+}
+
+// TestLostLinksComeBack: as they were, and with what the later plugins had done to them. A pod that ends loses its link before its file.
+func TestLostLinksComeBack(t *testing.T) {
+	onMachine(t, func(m *machine) {
+		m.attach("ending", "10.244.0.3", "")
+		m.attach("half ended", "10.244.0.2", "") // another has its address
+		m.attach("limited", "10.244.0.4", `"bandwidth":{"IngressRate":1000000}`)
+		m.attach("plain", "10.244.0.2", "")
+		m.attach("ports", "10.244.0.5", `"portMappings":[`+web+`]`)
+		m.after(lookEvery + ending/2)
+		m.uncache("ending")
+		m.after(ending, "link limited", "bandwidth DEL limited", "bandwidth ADD limited", "link plain", "link ports", "DEL ports", "ADD ports")
+		m.after(time.Minute)
+		want := "{plain eth0 02:00:00:00:00:01 02:00:00:00:00:02 1450 " + m.dir + " [{10.244.0.2/24 10.244.0.1}]}"
+		if got := fmt.Sprint(m.links["plain"]); got != want {
+			t.Errorf("the link is\n%s, want\n%s", got, want)
+		}
+	})
+}
+
+func TestNoLinkWithoutItsLimits(t *testing.T) {
+	onMachine(t, func(m *machine) {
+		m.attach("limited", "10.244.0.2", `"bandwidth":{"IngressRate":1000000}`)
+		m.set(errors.New("no ifb"), "a", "b")
+		m.after(lookEvery+ending, "link limited", "remove limited")
+		m.set(nil, "a", "b")
+		m.after(time.Minute, "link limited", "bandwidth DEL limited", "bandwidth ADD limited")
+	})
 }

@@ -122,8 +122,11 @@ func RemoveLocalRoute(address netip.Addr) error {
 	return nil
 }
 
+// ErrNoLink is for a link that has gone.
+var ErrNoLink = errors.New("there is no such link")
+
 // RouteByLink brings a link with one machine at its other end up, with the address own, and routes that machine's address there. It tells
-// whether it has made the route: that the link has gone, or that the route is there, is no error.
+// whether it has made the route: that this is there is no error. It fails with ErrNoLink.
 func RouteByLink(name string, own, to netip.Addr) (made bool, err error) {
 	link, err := netlink.LinkByName(name)
 	if err == nil {
@@ -132,7 +135,10 @@ func RouteByLink(name string, own, to netip.Addr) (made bool, err error) {
 	if err == nil {
 		err = netlink.RouteAdd(&netlink.Route{LinkIndex: link.Attrs().Index, Scope: netlink.SCOPE_HOST, Dst: netOf(single(to))})
 	}
-	if _, gone := errors.AsType[netlink.LinkNotFoundError](err); gone || errors.Is(err, unix.ENODEV) || errors.Is(err, unix.EEXIST) {
+	if _, gone := errors.AsType[netlink.LinkNotFoundError](err); gone || errors.Is(err, unix.ENODEV) {
+		return false, ErrNoLink
+	}
+	if errors.Is(err, unix.EEXIST) {
 		return false, nil
 	}
 	return err == nil, err

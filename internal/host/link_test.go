@@ -95,16 +95,37 @@ func TestRouteByLink(t *testing.T) {
 		if err := netlink.LinkAdd(&netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: "here"}, PeerName: "there"}); err != nil {
 			return err
 		}
-		for i, link := range []string{"here", "here", "gone"} {
-			if made, err := RouteByLink(link, own, pod); made != (i == 0) || err != nil {
-				t.Errorf("try %d, by %s: made %v: %v", i, link, made, err)
+		for i := range 2 {
+			if made, err := RouteByLink("here", own, pod); made != (i == 0) || err != nil {
+				t.Errorf("try %d: made %v: %v", i, made, err)
 			}
+		}
+		if _, err := RouteByLink("gone", own, pod); !errors.Is(err, ErrNoLink) {
+			t.Errorf("without the link: %v", err)
 		}
 		routed, err := Destinations()
 		if !slices.Contains(routed, single(pod)) {
 			t.Errorf("there are routes to %v", routed)
 		}
 		return err
+	}); err != nil {
+		t.Error(err)
+	}
+}
+
+// TestAddVethLeavesNothingHalfMade: its far end is in this namespace too. TestDualStack compares a whole one with that of ptp.
+func TestAddVethLeavesNothingHalfMade(t *testing.T) {
+	if err := elsewhere(NetworkNamespace, func() error {
+		v := Veth{Name: "here", Peer: "there", MTU: 1400, Namespace: "/proc/thread-self/ns/net"}
+		v.Addresses = []PeerAddress{{netip.MustParsePrefix("10.244.0.2/24"), netip.MustParseAddr("fd44::1")}}
+		if err := AddVeth(v); err == nil || LinkUp("here") == nil {
+			t.Errorf("with a gateway of another family the link stays: %v", err)
+		}
+		v.Addresses = []PeerAddress{{netip.MustParsePrefix("fd44::2/64"), netip.MustParseAddr("fd44::1")}}
+		if Sysctl("net/ipv6/conf/default/disable_ipv6", "1") != nil || AddVeth(v) != nil || AddVeth(v) == nil {
+			t.Error("without IPv6 it is not made exactly once")
+		}
+		return LinkUp("here")
 	}); err != nil {
 		t.Error(err)
 	}

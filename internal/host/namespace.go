@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io/fs"
 	"net"
+	"net/netip"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -171,6 +172,74 @@ func DialIn(ctx context.Context, namespace *os.File, network, address string) (c
 		return err
 	})
 	return conn, err
+}
+
+// Veth is a pair of links between this network namespace and another, for which this one is the gateway.
+type Veth struct {
+	Name, Peer   string // of the end that is here, and of the other
+	MAC, PeerMAC net.HardwareAddr
+	MTU          int
+	Namespace    string        // the file of the other
+	Addresses    []PeerAddress // one of a family
+}
+
+// PeerAddress is one of the far end of a Veth, with its network, and this machine's address there.
+type PeerAddress struct {
+	Address netip.Prefix
+	Gateway netip.Addr
+}
+
+// AddVeth makes v, up at both ends, with the addresses and routes of the far one as the CNI plugin ptp has them: all goes by the
+// gateway; IPv6 is left out where that has switched it off. This end is left to RouteByLink. If it fails it leaves nothing, and has not touched links that have these names.
+func AddVeth(v Veth) error {
+	namespace, err := os.Open(v.Namespace)
+	if err != nil {
+		return fmt.Errorf("cannot make the link %s: %w", v.Name, err)
+	}
+	defer namespace.Close()
+	link := &netlink.Veth{
+		LinkAttrs: netlink.LinkAttrs{Name: v.Name, HardwareAddr: v.MAC, MTU: v.MTU},
+		PeerName:  v.Peer, PeerHardwareAddr: v.PeerMAC, PeerNamespace: netlink.NsFd(namespace.Fd()), PeerTxQLen: 1000, // the kernel's default
+	}
+	if err := netlink.LinkAdd(link); err != nil {
+		return fmt.Errorf("cannot make the link %s: %w", v.Name, err)
+	}
+	_ = Sysctl("net/ipv6/conf/"+v.Name+"/accept_ra", "0") // the far end is no router; a kernel without IPv6 has no such setting
+	if err = LinkUp(v.Name); err == nil {
+		err = visit(namespace, v.configurePeer)
+	}
+	if err != nil {
+		return errors.Join(err, remove(link))
+	}
+	return nil
+}
+
+// configurePeer is called in its namespace.
+func (v Veth) configurePeer() error {
+	if err := LinkUp(v.Peer); err != nil {
+		return err
+	}
+	link, err := netlink.LinkByName(v.Peer)
+	if err != nil {
+		return fmt.Errorf("cannot find link %s: %w", v.Peer, err)
+	}
+	index := link.Attrs().Index
+	for _, a := range v.Addresses {
+		own, gateway := a.Address.Addr().AsSlice(), a.Gateway.AsSlice()
+		err := netlink.AddrAdd(link, &netlink.Addr{IPNet: netOf(a.Address), Flags: unix.IFA_F_NODAD | unix.IFA_F_NOPREFIXROUTE})
+		if err != nil && UnlessOff(a.Gateway, err) == nil {
+			continue
+		}
+		err = errors.Join(err,
+			netlink.RouteAdd(&netlink.Route{LinkIndex: index, Dst: netOf(single(a.Gateway)), Scope: netlink.SCOPE_LINK, Src: own}),
+			netlink.RouteAdd(&netlink.Route{LinkIndex: index, Dst: netOf(a.Address.Masked()), Gw: gateway, Src: own}),
+			netlink.RouteReplace(&netlink.Route{LinkIndex: index, Gw: gateway}),
+		)
+		if err != nil {
+			return fmt.Errorf("cannot put %s and its routes on %s: %w", a.Address, v.Peer, err)
+		}
+	}
+	return nil
 }
 
 // visit runs do on a thread that is in that network namespace meanwhile, and comes back: with a thread end the processes that

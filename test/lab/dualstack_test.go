@@ -9,6 +9,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/google/go-cmp/cmp"
 )
 
 const twoFamilies = `apiVersion: kuorum.dev/v1alpha1
@@ -72,6 +74,7 @@ func TestDualStack(t *testing.T) {
 	expect(near, "http://six:8080", "hello from pod") // DNS has an AAAA record, and no other
 
 	t.Run("load balancers", l.balancesBothFamilies)
+	t.Run("links of pods", l.podLinksComeBack)
 	t.Run("hostPorts", l.hostPortsComeBack)
 	t.Run("policies", func(t *testing.T) {
 		policy := fileOf(t, friendsOnly)
@@ -131,6 +134,7 @@ func TestDualStack(t *testing.T) {
 func (l *lab) balancesBothFamilies(t *testing.T) {
 	for _, node := range []string{"cp1", "w1"} {
 		l.kubectl(t, "run", "--namespace=kube-system", "port-"+node, "--image=hello:1", "--override-type=strategic",
+			"--annotations=kubernetes.io/ingress-bandwidth=100M", "--annotations=kubernetes.io/egress-bandwidth=200M", // for podLinksComeBack
 			fmt.Sprintf(`--overrides={"spec":{"nodeName":%[1]q,"containers":[{"name":"port-%[1]s","ports":[{"containerPort":8080,"hostPort":81}]}]}}`, node))
 	}
 	l.kubectl(t, "expose", "deployment", "hello", "--name=both", "--type=LoadBalancer", "--port=81", "--target-port=8080", `--overrides={"spec":{"ipFamilyPolicy":"RequireDualStack"}}`)
@@ -152,6 +156,32 @@ func (l *lab) balancesBothFamilies(t *testing.T) {
 				return nil
 			})
 		}
+	}
+}
+
+// podLinksComeBack: both ends of each are as the CNI plugins had made them, and a connection goes on.
+func (l *lab) podLinksComeBack(t *testing.T) {
+	const view = `show='ip -brief address | grep -v ^lo; ip -oneline link | cut -d" " -f2-5,12-; ip route; ip -6 route; tc qdisc | cut -d" " -f2,5,9-'
+{ sh -c "$show" | grep -e veth -e '^tbf bwp'; for pod in /var/run/netns/*; do nsenter --net=$pod sh -c "$show"; done
+grep . /proc/sys/net/ipv6/conf/veth*/accept_ra /proc/sys/net/ipv4/conf/veth*/route_localnet; } | sed 's/@if[0-9]*//' | tr -s ' ' | sort`
+	_, address := l.helloOn(t, "w1")
+	unharmed := l.podNetwork(t, "cp1").keep(t, l.kubectl(t, "get", "--namespace=kube-system", "pod/port-w1", "-o", "jsonpath={.status.podIP}")+":8080")
+	before := l.on(t, "w1", "sh", "-c", view)
+	if !strings.Contains(before, "rate 100Mbit") || !strings.Contains(before, "route_localnet:1") {
+		t.Fatalf("no link has a limit and a hostPort:\n%s", before)
+	}
+	l.on(t, "w1", "sh", "-ec", "for link in $(ls /sys/class/net | grep ^veth); do ip link delete $link; done")
+	begun := time.Now()
+	eventually(t, 15*time.Second, func() error {
+		if diff := cmp.Diff(before, l.tryOn(t, "w1", "sh", "-c", view).out); diff != "" {
+			return fmt.Errorf("the links (-before +now):\n%s", diff)
+		}
+		return nil
+	})
+	t.Logf("whole again after %v", time.Since(begun).Round(time.Second/10))
+	unharmed(t)
+	if got := l.on(t, "cp1", "curl", "-sS", "--max-time", "5", "http://["+address+"]:8080"); !strings.HasPrefix(got, "hello from pod") {
+		t.Errorf("by IPv6 a pod says %q", got)
 	}
 }
 

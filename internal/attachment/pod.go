@@ -1,19 +1,14 @@
 package attachment
 
 import (
-	"bytes"
-	"context"
 	"encoding/json"
-	"errors"
-	"fmt"
 	"net"
 	"net/netip"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
-	"time"
 
+	"kuorum/internal/host"
 	"kuorum/internal/nftable"
 )
 
@@ -31,7 +26,8 @@ type pod struct {
 	Link         string `json:"ifName"`
 	Namespace    string `json:"netns"` // a path
 	Capabilities struct {
-		Ports []port `json:"portMappings"`
+		Ports     []port          `json:"portMappings,omitempty"`
+		Bandwidth json.RawMessage `json:"bandwidth,omitempty"`
 	} `json:"capabilityArgs"`
 	Result json.RawMessage `json:"result"`
 }
@@ -46,11 +42,13 @@ type port struct {
 // odd tells that the port is bound to what is no address. The API lets that through, and portmap writes it into its script for nft as it is.
 func (p port) odd() bool { return p.HostIP != "" && net.ParseIP(p.HostIP) == nil }
 
-// withPorts are those of the pods that have hostPorts, and no odd one.
+// hasPorts tells that the pod has hostPorts, and no odd one.
+func (p pod) hasPorts() bool {
+	return len(p.Capabilities.Ports) > 0 && !slices.ContainsFunc(p.Capabilities.Ports, port.odd)
+}
+
 func withPorts(pods []pod) []pod {
-	return slices.DeleteFunc(slices.Clone(pods), func(p pod) bool {
-		return len(p.Capabilities.Ports) == 0 || slices.ContainsFunc(p.Capabilities.Ports, port.odd)
-	})
+	return slices.DeleteFunc(slices.Clone(pods), func(p pod) bool { return !p.hasPorts() })
 }
 
 // cached are the pods that run. A file that cannot be read is being written or removed; one without its network
@@ -76,7 +74,7 @@ func (p pod) among(pods []pod) bool {
 // rules is how many portmap writes for the pod: where that has an address of the family, one for each port that is not bound to the other.
 func (p pod) rules(f nftable.Family) (n int) {
 	of := func(a netip.Addr) bool { return a.Is4() == (f == nftable.IP) }
-	if !slices.ContainsFunc(p.result().IPs, func(a address) bool { return of(a.Address.Addr()) }) {
+	if !slices.ContainsFunc(p.result().IPs, func(a host.PeerAddress) bool { return of(a.Address.Addr()) }) {
 		return 0
 	}
 	for _, port := range p.Capabilities.Ports {
@@ -90,45 +88,4 @@ func (p pod) rules(f nftable.Family) (n int) {
 // owners are read from the rules: portmap has the ID as their comment.
 func owners(f nftable.Family) ([]string, error) {
 	return nftable.Table{Family: f, Name: HostPortTable}.Comments(0, "hostports")
-}
-
-// request is what a runtime makes of the list for one plugin (CNI specification 1.0, section 3).
-func (p pod) request() ([]byte, error) {
-	var list struct {
-		CNIVersion, Name string
-		Plugins          []map[string]any
-	}
-	if err := json.Unmarshal(p.Config, &list); err != nil {
-		return nil, err
-	}
-	i := slices.IndexFunc(list.Plugins, func(plugin map[string]any) bool { return plugin["type"] == "portmap" })
-	if i < 0 {
-		return nil, errors.New("it was started without that plugin")
-	}
-	own := list.Plugins[i]
-	own["cniVersion"], own["name"], own["runtimeConfig"], own["prevResult"] = list.CNIVersion, list.Name, p.Capabilities, p.Result
-	return json.Marshal(own)
-}
-
-// plugin is the path of portmap.
-type plugin string
-
-// callPatience is for a busy machine: a call takes some tens of milliseconds.
-const callPatience = time.Minute
-
-func (path plugin) call(ctx context.Context, command string, p pod) error {
-	request, err := p.request()
-	if err != nil {
-		return fmt.Errorf("cannot call portmap for the sandbox %s: %w", p.ID, err)
-	}
-	ctx, cancel := context.WithTimeout(ctx, callPatience)
-	defer cancel()
-	cmd := exec.CommandContext(ctx, string(path))
-	cmd.Env = append(cmd.Environ(), // it looks for nft in the PATH
-		"CNI_COMMAND="+command, "CNI_CONTAINERID="+p.ID, "CNI_NETNS="+p.Namespace, "CNI_IFNAME="+p.Link, "CNI_PATH="+filepath.Dir(string(path)))
-	cmd.Stdin, cmd.WaitDelay = bytes.NewReader(request), time.Second
-	if said, err := cmd.CombinedOutput(); err != nil {
-		return fmt.Errorf("cannot have portmap %s the sandbox %s: %w: %.1000s", command, p.ID, err, bytes.TrimSpace(said))
-	}
-	return nil
 }
