@@ -238,7 +238,9 @@ func TestPodNetworkHeals(t *testing.T) {
 		return fmt.Sprintf("nft delete rule %[1]s handle $(nft -a list chain %[1]s | awk '/handle/ {last = $NF} END {print last}')", chain)
 	}
 	for _, damage := range []string{
-		"ip link delete flannel.1",
+		// flanneld needs no agent for that, which would wait the longer the more often it happens.
+		`agent=$(pgrep -f '^[^ ]*kuorum agent'); kill -STOP $agent; trap "kill -CONT $agent" EXIT; ip link delete flannel.1; ` +
+			"timeout 15 sh -c 'until ip link show flannel.1; do sleep 0.1; done'",
 		"ip route flush dev flannel.1 proto boot",
 		"ip route flush root 10.244.0.0/16 scope host", // those to its own pods
 		"ip address flush dev flannel.1",

@@ -102,7 +102,7 @@ func (d *daemon) run(ctx context.Context) error {
 }
 
 // keep mends the ways to other machines until ctx ends, the backend gives up, the node has another pod CIDR, or
-// somebody has damaged the link. Then only making all of it anew helps, which the next process does.
+// somebody has damaged the link. Then only making all of it anew helps, which takes another process.
 func (d *daemon) keep(ctx context.Context, l *lease.Lease, over <-chan struct{}) error {
 	tick, look := time.NewTicker(keepEvery), time.NewTicker(lookEvery)
 	defer tick.Stop()

@@ -2,6 +2,7 @@ package main
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
 	"maps"
 	"net"
@@ -15,6 +16,9 @@ import (
 	"golang.zx2c4.com/wireguard/wgctrl"
 	"golang.zx2c4.com/wireguard/wgctrl/wgtypes"
 )
+
+// errDamaged is for a link that somebody has removed or changed. Upstream's backends make theirs once in a process.
+var errDamaged = errors.New("the overlay is damaged")
 
 // subnets are machines' parts of the pod network, each as in "10.244.1.0/24", and where that machine is; an
 // empty address: wherever.
@@ -66,7 +70,7 @@ func waysOf(network *subnet.Config, own *lease.Lease) (*ways, error) {
 	return w, nil
 }
 
-// look finds the subnets to which there are whole ways. It fails when somebody has damaged a link.
+// look finds the subnets to which there are whole ways. It fails with errDamaged.
 func (w *ways) look() (subnets, error) {
 	all := subnets{}
 	if w.pods != nil {
@@ -94,7 +98,7 @@ func (w *ways) lookAtPeers() (subnets, error) {
 			return nil, err
 		}
 		if !slices.ContainsFunc(routes, func(r netlink.Route) bool { return r.Dst != nil && r.Dst.String() == all }) {
-			return nil, fmt.Errorf("the route of %s to %s has gone", all, wireguardLink)
+			return nil, fmt.Errorf("%w: the route of %s to %s has gone", errDamaged, all, wireguardLink)
 		}
 	}
 	control, err := wgctrl.New()
@@ -107,7 +111,7 @@ func (w *ways) lookAtPeers() (subnets, error) {
 		return nil, fmt.Errorf("cannot ask %s for its peers: %w", wireguardLink, err)
 	}
 	if device.PublicKey.String() != w.own.PublicKey || device.ListenPort != int(w.own.Port) {
-		return nil, fmt.Errorf("%s has another key or port than the other machines know", wireguardLink)
+		return nil, fmt.Errorf("%w: %s has another key or port than the other machines know", errDamaged, wireguardLink)
 	}
 	return peered(device.Peers, time.Now()), nil
 }
@@ -135,10 +139,10 @@ const unheard = 5 * time.Minute
 func upLink(name string) (netlink.Link, error) {
 	link, err := netlink.LinkByName(name)
 	if err != nil {
-		return nil, fmt.Errorf("the link %s has gone: %w", name, err)
+		return nil, fmt.Errorf("%w: the link %s has gone: %w", errDamaged, name, err)
 	}
 	if link.Attrs().Flags&net.FlagUp == 0 {
-		return nil, fmt.Errorf("the link %s is down", name)
+		return nil, fmt.Errorf("%w: the link %s is down", errDamaged, name)
 	}
 	return link, nil
 }
@@ -147,7 +151,7 @@ func upLink(name string) (netlink.Link, error) {
 func routesOf(link netlink.Link, family int) ([]netlink.Route, error) {
 	name := link.Attrs().Name
 	if own, err := netlink.AddrList(link, family); err == nil && !slices.ContainsFunc(own, func(a netlink.Addr) bool { return a.IP.IsGlobalUnicast() }) {
-		return nil, fmt.Errorf("the address of %s has gone", name)
+		return nil, fmt.Errorf("%w: the address of %s has gone", errDamaged, name)
 	}
 	routes, err := netlink.RouteList(link, family)
 	if err != nil {

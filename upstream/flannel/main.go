@@ -60,12 +60,23 @@ func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 	err := run(ctx, o)
+	if errors.Is(err, errDamaged) && ctx.Err() == nil {
+		err = errors.Join(err, beginAnew(err))
+	}
 	if err != nil && ctx.Err() == nil {
 		fmt.Fprintln(os.Stderr, "flanneld:", err)
 		os.Exit(1)
 	}
 	// Links, routes and rules stay: pods keep talking while flanneld restarts.
 	klog.Info("stopped; links, routes and rules stay in place")
+}
+
+// beginAnew replaces this process by another of its kind, and returns only if it cannot. To end would take an agent that
+// runs, and that waits ever longer for what ends often (ADR 0078). It is no tight loop: damage is found lookEvery after the start.
+func beginAnew(why error) error {
+	klog.Warningf("begins anew: %v", why)
+	klog.Flush()
+	return fmt.Errorf("cannot begin anew: %w", syscall.Exec(os.Args[0], os.Args, os.Environ()))
 }
 
 // run serves until ctx ends. Errors before that are such that only another process
