@@ -31,7 +31,7 @@ type fakeCluster struct {
 	heeds   map[string]func(kubeapi.Event) // of who follows
 	silent  map[string]bool                // tells nothing
 	events  []corev1.Event
-	away    func() bool // List fails; nil: never
+	away    func() bool // List and Create fail; nil: never
 }
 
 // List knows the policies of a namespace.
@@ -74,6 +74,9 @@ func (c *fakeCluster) Create(_ context.Context, path, body string, _ any) error 
 	}
 	if path != "/api/v1/namespaces/"+e.Namespace+"/events" {
 		return errors.New("not found: " + path)
+	}
+	if c.away != nil && c.away() {
+		return errors.New("connection refused")
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -13,6 +13,7 @@ import (
 
 	"kuorum/internal/kubeapi"
 	"kuorum/internal/netpolicy"
+	"kuorum/internal/pause"
 )
 
 // refusal is a policy that the kernel does not take. It lets nothing through until it is another
@@ -23,8 +24,12 @@ type refusal struct {
 	joint  bool // it would take it alone
 }
 
-// tellPatience is with the API, for an Event that nobody waits for.
-const tellPatience = 2 * time.Second
+const (
+	// tellPatience is with the API, for an Event that nobody waits for.
+	tellPatience = 2 * time.Second
+	// tellTries take an hour together, with pauses that double. So long the API would have kept the Event.
+	tellTries = 12
+)
 
 // shut is a policy that selects the same pods, for the same directions, and lets nothing through.
 func shut(p netpolicy.Policy) netpolicy.Policy {
@@ -178,13 +183,25 @@ func (k *Keeper) tell(ctx context.Context, m netpolicy.Metadata, message string)
 	k.told[which] = m.UID + message
 	about := kubeapi.Reference{APIVersion: "networking.k8s.io/v1", Kind: "NetworkPolicy", Namespace: m.Namespace, Name: m.Name, UID: m.UID}
 	path, body := kubeapi.Warning(about, "NotTaken", message)
-	k.telling.Go(func() {
-		ctx, cancel := context.WithTimeout(ctx, tellPatience)
-		defer cancel()
-		if err := k.API.Create(ctx, path, body, nil); err != nil && !errors.Is(err, kubeapi.ErrConflict) {
-			k.Log.Warn("cannot make an Event about a NetworkPolicy", "reason", err)
+	k.telling.Go(func() { k.createEvent(ctx, path, body) })
+}
+
+// createEvent tries again while the API is away, or etcd takes no writes.
+func (k *Keeper) createEvent(ctx context.Context, path, body string) {
+	for try := range tellTries {
+		limited, cancel := context.WithTimeout(ctx, tellPatience)
+		err := k.API.Create(limited, path, body, nil)
+		cancel()
+		if err == nil || errors.Is(err, kubeapi.ErrConflict) {
+			return
 		}
-	})
+		if try == 0 {
+			k.Log.Warn("cannot make an Event about a NetworkPolicy, will try again", "reason", err)
+		}
+		if !pause.For(ctx, tellPatience<<try) {
+			return
+		}
+	}
 }
 
 // kept is a policy as the kernel is to have it. The mutex is held.

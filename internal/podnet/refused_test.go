@@ -225,3 +225,17 @@ func TestPoliciesThatAreTooMuchTogether(t *testing.T) {
 		}
 	})
 }
+
+func TestEventWaitsForTheAPI(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, m, begun := newCluster(inbound("a", 666), newPod("a", "a", "here", "10.244.1.2")), &picky{}, time.Now()
+		c.away = func() bool { return time.Since(begun) < time.Minute }
+		k, _ := newTestKeeper(t, c, &m.machine)
+		k.kernel = &table[netpolicy.Rules]{loader: m}
+		go k.keep(t.Context())
+		<-time.After(2 * time.Hour)
+		if synctest.Wait(); len(c.events) != 1 {
+			t.Errorf("the events are %+v", c.events)
+		}
+	})
+}
