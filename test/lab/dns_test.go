@@ -10,6 +10,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"kuorum/internal/pause"
 )
 
 // TestOwnZones: names of the cluster's own are known to pods on every node, and a mistake in them
@@ -103,13 +105,8 @@ func TestServicesOutliveAnotherNode(t *testing.T) {
 	deployHello(t, l)
 	lost := l.awaitEtcd(t, "healthy").Leader
 	pod := l.podNetwork(t, others(lost)[0])
-	names, service := pod.resolver(), l.kubectl(t, "get", "service", "hello", "-o", "jsonpath={.spec.clusterIP}:80")
-	look := func() error {
-		ctx, cancel := context.WithTimeout(t.Context(), 4*time.Second) // before a resolver would ask again
-		defer cancel()
-		_, err := names.LookupIP(ctx, "ip4", "hello.default.svc.cluster.local.")
-		return err
-	}
+	service := l.kubectl(t, "get", "service", "hello", "-o", "jsonpath={.spec.clusterIP}:80")
+	look := func() error { return pod.lookUp(t.Context(), "hello.default.svc.cluster.local.") }
 	eventually(t, left, look)
 	eventually(t, left, func() error {
 		if rules := l.on(t, others(lost)[0], "nft", "list", "table", "ip", "kube-proxy"); !regexp.MustCompile(`random mod 3 map .* 8080 }`).MatchString(rules) {
@@ -132,5 +129,33 @@ func TestServicesOutliveAnotherNode(t *testing.T) {
 			t.Fatal(err)
 		}
 		<-beat.C
+	}
+}
+
+// lookUp fails before a resolver would ask again.
+func (n podNetwork) lookUp(ctx context.Context, name string) error {
+	ctx, cancel := context.WithTimeout(ctx, 4*time.Second)
+	defer cancel()
+	_, err := n.resolver().LookupIP(ctx, "ip4", name)
+	return err
+}
+
+// keepsLookingUp fails the test if the pod does not find that name at any time until stop is called.
+func (n podNetwork) keepsLookingUp(t *testing.T, name string) (stop func()) {
+	t.Helper()
+	eventually(t, left, func() error { return n.lookUp(t.Context(), name) })
+	ctx, cancel := context.WithCancel(t.Context())
+	var looking sync.WaitGroup
+	looking.Go(func() {
+		for pause.For(ctx, 20*time.Millisecond) {
+			if err := n.lookUp(t.Context(), name); err != nil {
+				t.Error(err)
+				return
+			}
+		}
+	})
+	return func() {
+		cancel()
+		looking.Wait()
 	}
 }

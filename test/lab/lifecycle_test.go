@@ -237,11 +237,13 @@ func TestUpFromFile(t *testing.T) {
 }
 
 // losesWorkerSoon: no node of the custom cluster was missed while it lived, and the pods of one that dies are replaced in seconds.
+// No lookup fails from its death until they are.
 func (l *lab) losesWorkerSoon(t *testing.T) {
 	t.Helper()
 	if missed := l.kubectl(t, "get", "events", "--field-selector=reason=NodeNotReady", "-o", "name"); missed != "" {
 		t.Errorf("a node that lives was missed:\n%s", missed)
 	}
+	defer l.podNetwork(t, "alpha").keepsLookingUp(t, "hello.default.svc.example.internal.")()
 	l.run(t, "lab", "stop", "--power", "beta")
 	begun := time.Now()
 	patiently(t, 40*time.Second, func() error { // less than upstream's grace period alone
