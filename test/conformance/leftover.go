@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"math"
 	"os"
 	"path/filepath"
 	"slices"
@@ -111,16 +112,20 @@ func differ(a, b map[string]inventory) bool {
 }
 
 // settle waits until the machines have no more processes, mounts and rules than before: namespaces that are
-// deleted take a while. What they have then is for the summary, with an error if it is still more.
-func (p place) settle(ctx context.Context, before baseline) (summary string, err error) {
-	for end := time.Now().Add(5 * time.Minute); ; {
-		after, err := p.inventories(ctx)
+// deleted take a while, those with thousands of Services long. What they have then is for the summary, with an error
+// if it is still more, and has not become less for five minutes.
+func settle(ctx context.Context, before baseline, inventories func(context.Context) (map[string]inventory, error)) (summary string, err error) {
+	for least, end := math.MaxInt, time.Now(); ; {
+		after, err := inventories(ctx)
 		if err != nil {
 			return "", err
 		}
 		summary, more := compare(before.Machines, after, before.Warm)
 		if !more {
 			return summary, nil
+		}
+		if has := total(after); has < least {
+			least, end = has, time.Now().Add(5*time.Minute)
 		}
 		if time.Now().After(end) {
 			return summary, errors.New("a machine has more than before the first spec: the summary has the numbers, and kuorum lab console NODE shows what it is")
@@ -131,6 +136,14 @@ func (p place) settle(ctx context.Context, before baseline) (summary string, err
 			return summary, ctx.Err()
 		}
 	}
+}
+
+// total is of processes, mounts and rules.
+func total(machines map[string]inventory) (n int) {
+	for _, i := range machines {
+		n += i.Processes + i.Mounts + i.Rules
+	}
+	return n
 }
 
 // compare tells what machines have, and whether it is more than before. Memory is judged, by a tenth of all

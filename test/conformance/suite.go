@@ -56,7 +56,7 @@ func (p place) runSuite(ctx context.Context, o options, previous baseline) (err 
 	if n := earlier.count(passed); n > 0 {
 		summary += fmt.Sprintf("%d had passed earlier, maybe with another build of kuorum, and were not run again\n", n)
 	}
-	left, leftErr := p.settle(ctx, before)
+	left, leftErr := settle(ctx, before, p.inventories)
 	fmt.Fprint(os.Stderr, summary, left)
 	if err := os.WriteFile(filepath.Join(p.results, "summary.txt"), []byte(summary+left), 0o644); err != nil {
 		return err
