@@ -68,7 +68,7 @@ func main() {
 	flag.BoolVar(&o.resume, "resume", false, "go on with the lab and the results of an interrupted run")
 	flag.BoolVar(&o.smoke, "smoke", false, "run a few specs of every area, and leave nothing behind but their logs")
 	flag.BoolVar(&o.disruptive, "disruptive", false, "run the specs that harm machines and daemons instead, one at a time")
-	flag.BoolVar(&o.sctp, "sctp", false, "run the specs of NetworkPolicies for SCTP instead, on an emulated machine whose kernel knows it")
+	flag.BoolVar(&o.sctp, "sctp", false, "run the specs that send SCTP instead, on an emulated machine whose kernel knows it")
 	flag.BoolVar(&o.inside, "inside", false, "for this program's own use")
 	flag.Parse()
 	err := run(ctx, o)
@@ -89,7 +89,7 @@ func (o options) check() error {
 	case o.times < 1:
 		return fmt.Errorf("-times %d runs nothing: say 1 or more", o.times)
 	case o.sctp && o != options{sctp: true, procs: o.procs, times: 1}:
-		return errors.New("-sctp runs its three specs once, on a new machine: say nothing else with it")
+		return errors.New("-sctp runs its specs once, on a new machine: say nothing else with it")
 	case o.smoke && o != options{smoke: true, procs: o.procs, times: o.times, inside: o.inside}:
 		return errors.New("-smoke chooses its specs itself, in a new lab: say no more than -procs and -times with it")
 	case o.disruptive && o.network != "":

@@ -131,9 +131,10 @@ func (p *progress) line(line string) {
 		p.end(p.title, stateOf(match[1]))
 	case ruled:
 		p.title = line
-	case p.total < 0:
+	case p.done >= p.total: // the first suite, or another after it
 		if match := willRun.FindStringSubmatch(line); match != nil {
-			p.total, _ = strconv.Atoi(match[1])
+			more, _ := strconv.Atoi(match[1])
+			p.total = p.done + more
 		}
 	}
 }

@@ -63,3 +63,16 @@ func TestWhole(t *testing.T) {
 		}
 	}
 }
+
+func TestSuitesInOneLog(t *testing.T) {
+	const begin, spec = "Will run 1 of 9 specs\n", "------------\n[sig-network] it\nsomething\n• [1.000 seconds]\n"
+	p := newProgress(io.Discard)
+	for _, step := range []struct {
+		text  string
+		whole bool
+	}{{begin + spec, true}, {begin, false}, {spec, true}} {
+		if _, _ = p.Write([]byte(step.text)); (p.whole() == nil) != step.whole {
+			t.Errorf("after %q: %d of %d specs", step.text, p.done, p.total)
+		}
+	}
+}

@@ -12,8 +12,7 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/tarball"
 )
 
-// runEmulated runs the specs of NetworkPolicies that send SCTP, which few kernels of hosts know, on an emulated
-// machine whose kernel does.
+// runEmulated runs the specs that send SCTP, which few kernels of hosts know, on an emulated machine whose kernel does.
 func (p place) runEmulated(ctx context.Context, o options) error {
 	if err := errors.Join(os.RemoveAll(p.results), os.MkdirAll(p.results, 0o755)); err != nil {
 		return err
@@ -33,6 +32,9 @@ func (p place) runEmulated(ctx context.Context, o options) error {
 		return err
 	}
 	fmt.Fprintf(os.Stderr, "%s%s by the clock\n", ended.summary(), time.Since(start).Round(time.Second))
+	if ended.count(failed) == 0 && !ended.has("intra-pod") {
+		return fmt.Errorf("the lab with WireGuard has run no spec: the reason is in %s", p.results)
+	}
 	return p.verdict(o, ended, nil)
 }
 
