@@ -5,7 +5,7 @@ modprobe -a sctp sch_netem
 echo 127.0.0.1 localhost >/etc/hosts
 
 up() { # with that backend
-  cat >/root/cluster.yaml <<END
+  cat >"$HOME/cluster.yaml" <<END
 apiVersion: kuorum.dev/v1alpha1
 kind: Cluster
 metadata: {name: emulated}
@@ -16,7 +16,7 @@ spec:
     backend: $1
     ipv6: {pods: "fd00:10:244::/56", services: "fd00:10:96::/112"}
 END
-  kuorum up -f /root/cluster.yaml --timeout 10m
+  kuorum up -f "$HOME/cluster.yaml" --timeout 10m
   kuorum image import /usr/local/bin/agnhost.tar
   # The suite's server hangs up as soon as it has answered, often before a client that is emulated has said what it
   # wants to say, which that takes for a failure. It has the time when packets take theirs.
@@ -31,8 +31,8 @@ specs() {
   e2e.test --ginkgo.v --ginkgo.no-color --provider=skeleton --kubeconfig="$HOME/.kube/config" "$@"
 }
 
-# Those from a node skip themselves everywhere (kubernetes/kubernetes#96482).
 up vxlan
+# Those from a node skip themselves everywhere (kubernetes/kubernetes#96482).
 specs --ginkgo.focus='sig-network.*SCTPConnectivity' --ginkgo.skip='for node-|intra-pod'
 kuorum down emulated
 
