@@ -70,7 +70,7 @@ func waysOf(network *subnet.Config, own *lease.Lease) (*ways, error) {
 	return w, nil
 }
 
-// look finds the subnets to which there are whole ways. It fails with errDamaged.
+// look finds the subnets to which there are whole ways. It fails with errDamaged when somebody has damaged a link.
 func (w *ways) look() (subnets, error) {
 	all := subnets{}
 	if w.pods != nil {
