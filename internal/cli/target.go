@@ -201,13 +201,13 @@ func labTarget(l *lab.Lab) target {
 }
 
 // awaitLull is etcd.Config.Lull for a command. Where agents cannot be asked the lead is handed over all the same.
-func (t target) awaitLull(ctx context.Context) {
+func (t target) awaitLull(ctx context.Context) (end func()) {
 	agents, err := t.agents()
 	if err != nil {
-		return
+		return func() {}
 	}
-	lull.Await(ctx, t.spec, func(ctx context.Context, n cluster.Node) error {
-		return agents.Call(ctx, n.Address, lull.Path, struct{}{}, &struct{}{})
+	return lull.Await(ctx, t.spec, func(ctx context.Context, n cluster.Node, o lull.Order) error {
+		return agents.Call(ctx, n.Address, o.Path(), struct{}{}, &struct{}{})
 	})
 }
 

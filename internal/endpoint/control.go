@@ -17,6 +17,7 @@ import (
 	"strings"
 	"time"
 
+	"kuorum/internal/lull"
 	"kuorum/internal/tickle"
 )
 
@@ -32,14 +33,14 @@ import (
 //
 // PartPath of the control socket takes POST with the query address=HOST:PORT of a
 // backend that is about to stop: 200 when its clients were sent elsewhere, within
-// parting.Patient, else the reason as text. A POST to LullPath begins a lull, see package lull.
+// parting.Patient, else the reason as text. LullPath and a lull.Order after it take that by POST.
 const (
 	VIPPath     = "/vip"
 	MovePath    = "/vip/move"
 	ExpectPath  = "/vip/expect"
 	ClientsPath = "/vip/clients"
 	PartPath    = "/backends/part"
-	LullPath    = "/backends/lull"
+	LullPath    = "/backends"
 )
 
 // VIPClients are the clients of the virtual IP that another machine had.
@@ -93,7 +94,8 @@ func (b *Balancer) orders() http.Handler {
 			http.Error(w, err.Error(), http.StatusConflict)
 		}
 	})
-	mux.HandleFunc("POST "+LullPath, func(http.ResponseWriter, *http.Request) { b.pool.beginLull() })
+	mux.HandleFunc("POST "+LullPath+string(lull.Begin), func(http.ResponseWriter, *http.Request) { b.pool.beginLull() })
+	mux.HandleFunc("POST "+LullPath+string(lull.End), func(http.ResponseWriter, *http.Request) { b.pool.gate.End() })
 	if b.keeper != nil {
 		mux.Handle(VIPPath+"/", b.keeper.orders())
 	}
@@ -157,7 +159,9 @@ func (c Control) Part(ctx context.Context, address string) error {
 }
 
 // Lull is a POST to LullPath; it fails with ErrSilent.
-func (c Control) Lull(ctx context.Context) error { return c.post(ctx, LullPath, nil) }
+func (c Control) Lull(ctx context.Context, o lull.Order) error {
+	return c.post(ctx, LullPath+string(o), nil)
+}
 
 // Tell hands over the clients of another server; it fails as Move does.
 func (c Control) Tell(ctx context.Context, server netip.Addr, clients []netip.AddrPort) error {

@@ -6,14 +6,17 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"net/http/httptest"
 	"os"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/google/go-cmp/cmp"
 
 	"kuorum/internal/cluster"
+	"kuorum/internal/lull"
 )
 
 // three servers behind a balancer, all healthy.
@@ -403,7 +406,7 @@ func TestMuteClientsCostNoBackend(t *testing.T) {
 
 // TestLullHoldsRequests of who is connected and of who connects, also after a long one, whose bytes the kernel could move unseen.
 func TestLullHoldsRequests(t *testing.T) {
-	const lull = 90 * time.Millisecond
+	const length = 90 * time.Millisecond
 	a := newAuthority(t)
 	s := newAPIServer(t, a, "s1")
 	b := startBalancer(t, a, testConfig(a, s))
@@ -414,8 +417,21 @@ func TestLullHoldsRequests(t *testing.T) {
 	for who, ask := range map[string]func() string{"short": short.name, "long": long.name, "new": func() string { return b.connect().name() }} {
 		begun := time.Now()
 		b.core.pool.beginLull()
-		if got, took := ask(), time.Since(begun); got != s.name || took < lull {
+		if got, took := ask(), time.Since(begun); got != s.name || took < length {
 			t.Errorf("%s: %q after %v", who, got, took)
 		}
 	}
+}
+
+// TestLullIsEndedByOrder: the balancer's own clock stands still meanwhile.
+func TestLullIsEndedByOrder(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := &Balancer{pool: fakePool(1)}
+		for _, o := range []lull.Order{lull.Begin, lull.End} {
+			b.orders().ServeHTTP(httptest.NewRecorder(), httptest.NewRequest(http.MethodPost, LullPath+string(o), nil))
+			if shut := b.pool.gate.Shut() != nil; shut != (o == lull.Begin) {
+				t.Errorf("after %s the gate is shut: %v", o, shut)
+			}
+		}
+	})
 }

@@ -73,7 +73,7 @@ type link struct {
 	latest  *atomic.Pointer[link] // its backend's
 }
 
-func (l *link) Asks() (hold time.Duration) {
+func (l *link) Asks() (hold <-chan struct{}) {
 	l.latest.Store(l)
 	return l.talk.Asks()
 }
@@ -94,7 +94,7 @@ type talk struct {
 	gate            *lull.Gate   // that the client's words pass
 }
 
-func (t *talk) Asks() (hold time.Duration) {
+func (t *talk) Asks() (hold <-chan struct{}) {
 	t.Asked() // who has begun to ask waits for an answer, also if the other is slow to hear it
 	t.words.Add(1)
 	return t.gate.Shut()

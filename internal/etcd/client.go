@@ -63,8 +63,9 @@ type Config struct {
 	// must end with its context.
 	Dial func(ctx context.Context, address string) (net.Conn, error)
 	// Lull is called right before a leader is told to hand over, and returns when as few writes
-	// are on their way as can be had: they would be lost. It must end with its context. May be nil.
-	Lull func(context.Context)
+	// are on their way as can be had: they would be lost. It must end with its context. end is called
+	// once, when there is a new leader or the order has failed, and must return soon. May be nil.
+	Lull func(context.Context) (end func())
 }
 
 // Dial prepares to ask members. It connects to nobody and does not block; the

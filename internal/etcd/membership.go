@@ -6,12 +6,15 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"kuorum/internal/cluster"
+	"kuorum/internal/pause"
 )
 
 // Members is the member list that a quorum agrees on, in the order of names.
@@ -150,11 +153,33 @@ func (c *Client) MoveLeader(ctx context.Context, id string) error {
 			}
 		}
 		if c.config.Lull != nil {
-			c.config.Lull(ctx)
+			defer a.member.onceLedBy(ctx, id, c.config.Lull(ctx))()
 		}
 		_, err := a.member.client.MoveLeader(ctx, id)
 		return err
 	})
+}
+
+// succession is how often a leader that hands over is asked who leads. A handover takes 1 to 5 ms, and etcd
+// answers the order a whole heartbeat after it.
+const succession = 3 * time.Millisecond
+
+// onceLedBy calls then as soon as m follows that leader. stop has it called if it was not yet, and waits for it.
+func (m member) onceLedBy(ctx context.Context, leader uint64, then func()) (stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	var asking sync.WaitGroup
+	asking.Go(func() {
+		defer then()
+		for pause.For(ctx, succession) {
+			if status, err := m.maintenance().Status(ctx, &pb.StatusRequest{}); err == nil && status.Leader == leader {
+				return
+			}
+		}
+	})
+	return func() {
+		cancel()
+		asking.Wait()
+	}
 }
 
 // change is a transaction about one member.

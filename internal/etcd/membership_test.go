@@ -281,3 +281,26 @@ func (s *server) dropped(t *testing.T) int {
 	mustDo(t, err)
 	return strings.Count(string(log), "ignoring conf change")
 }
+
+// TestLullEndsWithTheHandover, and not only when etcd says that it is over, a heartbeat later.
+func TestLullEndsWithTheHandover(t *testing.T) {
+	t.Parallel()
+	const heartbeat = 500 * time.Millisecond
+	servers := startCluster(t, 2, "--unsafe-no-fsync", "--heartbeat-interval=500", "--election-timeout=2500")
+	heir := waitHealthy(t, servers[0])
+	if heir.ID == heir.Leader {
+		heir = waitHealthy(t, servers[1])
+	}
+	var leaders []string // at each end
+	var ended time.Time
+	var c *Client
+	c = dialWith(t, Config{Lull: func(ctx context.Context) func() {
+		return func() { ended, leaders = time.Now(), append(leaders, c.Status(ctx).Leader) }
+	}}, servers...)
+	if err := c.MoveLeader(within(t, patience), heir.ID); err != nil {
+		t.Fatal(err)
+	}
+	if early := time.Since(ended); !slices.Equal(leaders, []string{heir.ID}) || early < heartbeat/10 {
+		t.Errorf("the lull has ended %v before the answer, under %q; want %s", early, leaders, heir.ID)
+	}
+}

@@ -14,12 +14,20 @@ import (
 	"kuorum/internal/pause"
 )
 
-// Path of a server's or worker's agent takes POST without arguments, from a server, a node with a member of etcd, or an
-// administrator: a lull has begun at its balancer when it answers.
-const Path = "/v1/lull"
+// Order is what a balancer is told of a lull. It has been carried out when that answers.
+type Order string
+
+// The orders.
+const (
+	Begin Order = "/lull"
+	End   Order = "/lull/end"
+)
+
+// Path of a server's or worker's agent takes the order by POST without arguments, from a server, a node with a member of etcd, or an administrator.
+func (o Order) Path() string { return "/v1" + string(o) }
 
 const (
-	// length is that of a lull. Nobody ends one, so nobody can fail to.
+	// length is that of a lull that nobody ends: who has begun it may die.
 	length = 90 * time.Millisecond
 	// ebb is the time that requests get to reach etcd's leader, when they have passed a balancer just before.
 	ebb = 40 * time.Millisecond
@@ -36,51 +44,87 @@ const (
 
 // Gate is where what clients send waits during a lull. The zero value is open. It may be used by several goroutines.
 type Gate struct {
-	over atomic.Pointer[time.Time] // the end of the last lull; nil: there was none
+	last atomic.Pointer[moment] // nil: there was none
 }
 
-// Begin shuts the gate for 90 ms from now. It does not block.
-func (g *Gate) Begin() { g.over.Store(new(time.Now().Add(length))) }
+// moment is one lull.
+type moment struct {
+	over <-chan struct{}
+	end  func()
+}
 
-// Shut is how long the present lull goes on; 0 if there is none. Who has waited so long passes without asking again:
-// lulls that follow each other starve nobody.
-func (g *Gate) Shut() time.Duration {
-	if over := g.over.Load(); over != nil {
-		return max(0, time.Until(*over))
+// Begin shuts the gate for 90 ms from now, or until End. It does not block.
+func (g *Gate) Begin() {
+	lasting, end := context.WithTimeout(context.Background(), length)
+	if before := g.last.Swap(&moment{lasting.Done(), end}); before != nil {
+		context.AfterFunc(lasting, before.end)
 	}
-	return 0
 }
+
+// End lets all pass that wait. It does not block, and does nothing to a gate that is open.
+func (g *Gate) End() {
+	if last := g.last.Load(); last != nil {
+		last.end()
+	}
+}
+
+// Shut is closed when the present lull is over; nil if there is none. Who has waited for that passes without asking again:
+// lulls that follow each other starve nobody.
+func (g *Gate) Shut() <-chan struct{} {
+	last := g.last.Load()
+	if last == nil {
+		return nil
+	}
+	select {
+	case <-last.over:
+		return nil
+	default:
+		return last.over
+	}
+}
+
+// Tell gives an order to the balancer of a node. It must end with its context; it is called for all nodes at a time, and not waited for beyond that.
+// It should keep its connections: only the first order has time for handshakes.
+type Tell func(context.Context, cluster.Node, Order) error
 
 // Await has a lull begin at the balancers of the servers, and of the workers unless they are over 32, and returns when etcd's lead should be handed over: 40 to
 // 60 ms after the first server's has begun. If one is late for that, all that have answered are asked once more: the busiest, whose lull counts
 // most, is the likeliest to be. Where none answers it returns at once or after half a second, and the handover
-// is as etcd's own. begin must end with its context; it is called for all nodes at a time, and not waited for beyond that.
-// It should keep its connections: the second asking has no time for handshakes.
-func Await(ctx context.Context, spec *cluster.Spec, begin func(context.Context, cluster.Node) error) {
+// is as etcd's own. end is for when there is a new leader; it blocks for 90 ms at most.
+func Await(ctx context.Context, spec *cluster.Spec, tell Tell) (end func()) {
 	nodes := spec.Servers()
 	if workers := spec.Workers(); len(workers) <= mostWorkers {
 		nodes = slices.Concat(nodes, workers)
 	}
-	begun, first := ask(ctx, nodes, begin, latecomers)
+	answered, first := begin(ctx, nodes, tell, latecomers)
+	begun := answered
 	if time.Since(first) > stragglers {
-		begun, _ = ask(ctx, begun, begin, stragglers)
+		begun, _ = begin(ctx, answered, tell, stragglers)
 	}
-	if len(begun) == 0 {
-		return
+	if len(begun) > 0 {
+		pause.For(ctx, ebb)
 	}
-	pause.For(ctx, ebb)
+	return func() {
+		ctx, cancel := context.WithTimeout(ctx, length)
+		defer cancel()
+		var all sync.WaitGroup
+		for _, n := range answered {
+			all.Go(func() { _ = tell(ctx, n, End) }) // then it ends by the clock
+		}
+		all.Wait()
+	}
 }
 
-// ask returns the nodes whose lull has begun, within that time after the first server's, and when the first of all did. An idle worker
+// begin returns the nodes whose lull has begun, within that time after the first server's, and when the first of all did. An idle worker
 // answers long before busy servers do, and must not have them given up.
-func ask(ctx context.Context, nodes []cluster.Node, begin func(context.Context, cluster.Node) error, within time.Duration) (begun []cluster.Node, first time.Time) {
+func begin(ctx context.Context, nodes []cluster.Node, tell Tell, within time.Duration) (begun []cluster.Node, first time.Time) {
 	ctx, enough := context.WithTimeout(ctx, patience)
 	defer enough()
 	var mu sync.Mutex
 	var all sync.WaitGroup
 	for _, n := range nodes {
 		all.Go(func() {
-			if begin(ctx, n) != nil {
+			if tell(ctx, n, Begin) != nil {
 				return
 			}
 			mu.Lock()

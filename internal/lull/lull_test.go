@@ -16,7 +16,9 @@ func TestGate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		waits := func(g *Gate) time.Duration {
 			begun := time.Now()
-			<-time.After(g.Shut())
+			if over := g.Shut(); over != nil {
+				<-over
+			}
 			return time.Since(begun)
 		}
 		var g Gate
@@ -34,6 +36,13 @@ func TestGate(t *testing.T) {
 		}
 		if after := waits(&g); after != 0 {
 			t.Errorf("afterwards it takes %v", after)
+		}
+		g.End()
+		g.Begin()
+		time.AfterFunc(length/3, g.Begin)
+		time.AfterFunc(length/2, g.End)
+		if ended := waits(&g); ended != length/2 {
+			t.Errorf("who came in the first of two lulls that were ended has waited for %v", ended)
 		}
 	})
 }
@@ -65,8 +74,12 @@ func TestAwait(t *testing.T) {
 				var asked [3]int
 				var gates [3]Gate
 				begun := time.Now()
-				Await(t.Context(), spec, func(ctx context.Context, n cluster.Node) error {
+				end := Await(t.Context(), spec, func(ctx context.Context, n cluster.Node, o Order) error {
 					i := slices.Index([]string{"cp1", "cp2", "cp3"}, n.Name)
+					if o == End {
+						gates[i].End()
+						return nil
+					}
 					takes := tc.answers[i][asked[i]]
 					if asked[i]++; takes == refuses {
 						return errors.New("no")
@@ -84,6 +97,9 @@ func TestAwait(t *testing.T) {
 				if got := shut(gates[:]); got != tc.lulls {
 					t.Errorf("%d balancers are in a lull, want %d", got, tc.lulls)
 				}
+				if end(); shut(gates[:]) > 0 {
+					t.Error("a lull goes on after its end")
+				}
 			})
 		})
 	}
@@ -97,7 +113,7 @@ func TestQuickWorkerCutsNoServerShort(t *testing.T) {
 			t.Fatal(err)
 		}
 		var gates [4]Gate
-		Await(t.Context(), spec, func(ctx context.Context, n cluster.Node) error {
+		Await(t.Context(), spec, func(ctx context.Context, n cluster.Node, _ Order) error {
 			takes := 300 * time.Millisecond
 			if n.Role == cluster.RoleWorker {
 				takes = time.Millisecond
@@ -115,9 +131,29 @@ func TestQuickWorkerCutsNoServerShort(t *testing.T) {
 	})
 }
 
+// TestEndDoesNotWaitForTheSilent beyond the time at which their lulls end anyway.
+func TestEndDoesNotWaitForTheSilent(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		spec, err := cluster.NewApart("demo", 0, 3, 0)
+		if err != nil {
+			t.Fatal(err)
+		}
+		end := Await(t.Context(), spec, func(ctx context.Context, _ cluster.Node, o Order) error {
+			if o == End {
+				<-ctx.Done()
+			}
+			return ctx.Err()
+		})
+		begun := time.Now()
+		if end(); time.Since(begun) != length {
+			t.Errorf("it took %v", time.Since(begun))
+		}
+	})
+}
+
 func shut(gates []Gate) (n int) {
 	for i := range gates {
-		if gates[i].Shut() > 0 {
+		if gates[i].Shut() != nil {
 			n++
 		}
 	}
@@ -133,7 +169,7 @@ func TestWhoIsAsked(t *testing.T) {
 			}
 			spec.Spec.Endpoint.Type = cluster.EndpointLocal
 			var asked atomic.Int64
-			Await(t.Context(), spec, func(context.Context, cluster.Node) error {
+			Await(t.Context(), spec, func(context.Context, cluster.Node, Order) error {
 				asked.Add(1)
 				return nil
 			})

@@ -20,7 +20,6 @@ import (
 	"kuorum/internal/datadir"
 	"kuorum/internal/history"
 	"kuorum/internal/kubeapi"
-	"kuorum/internal/lull"
 	"kuorum/internal/membership"
 	"kuorum/internal/pki"
 	"kuorum/internal/relocation"
@@ -132,7 +131,7 @@ func (a *Agent) membersAPI() http.Handler {
 	a.keysAPI(mux)
 	if a.machine.Node.Role.RunsPods() {
 		mux.HandleFunc("POST "+apiservice.PartPath, a.partFrom(balancerControl))
-		mux.HandleFunc("POST "+lull.Path, a.beginLull(balancerControl))
+		a.lullAPI(mux, balancerControl)
 	}
 	if a.server != nil {
 		mux.HandleFunc("GET "+apiservice.Path, agent.Handle(func(r *http.Request, _ nothing) (apiservice.View, error) {

@@ -245,25 +245,32 @@ func (a *Agent) followers(ctx context.Context) []netip.Addr {
 }
 
 // awaitLull is etcd.Config.Lull.
-func (a *Agent) awaitLull(ctx context.Context) { lull.Await(ctx, a.spec.Load(), a.askForLull) }
-
-// askForLull tells the own balancer directly: an agent that stops its components serves nobody any more.
-func (a *Agent) askForLull(ctx context.Context, n cluster.Node) error {
-	if n.Name == a.machine.Node.Name {
-		return balancerControl.Lull(ctx)
-	}
-	return a.agents.Call(ctx, n.Address, lull.Path, nothing{}, &nothing{})
+func (a *Agent) awaitLull(ctx context.Context) (end func()) {
+	return lull.Await(ctx, a.spec.Load(), a.tellOfLull)
 }
 
-// beginLull answers lull.Path.
-func (a *Agent) beginLull(balancer endpoint.Control) http.HandlerFunc {
+// tellOfLull tells the own balancer directly: an agent that stops its components serves nobody any more.
+func (a *Agent) tellOfLull(ctx context.Context, n cluster.Node, o lull.Order) error {
+	if n.Name == a.machine.Node.Name {
+		return balancerControl.Lull(ctx, o)
+	}
+	return a.agents.Call(ctx, n.Address, o.Path(), nothing{}, &nothing{})
+}
+
+func (a *Agent) lullAPI(mux *http.ServeMux, balancer endpoint.Control) {
+	for _, o := range []lull.Order{lull.Begin, lull.End} {
+		mux.HandleFunc("POST "+o.Path(), a.obeyLull(balancer, o))
+	}
+}
+
+func (a *Agent) obeyLull(balancer endpoint.Control, o lull.Order) http.HandlerFunc {
 	return agent.Handle(func(r *http.Request, _ nothing) (nothing, error) {
 		if !slices.ContainsFunc(a.spec.Load().EtcdNodes(), func(n cluster.Node) bool { return pki.PeerIs(r.TLS, n) }) {
 			if err := a.mayMoveLeads(r); err != nil {
 				return nothing{}, err
 			}
 		}
-		return nothing{}, balancer.Lull(r.Context())
+		return nothing{}, balancer.Lull(r.Context(), o)
 	})
 }
 

@@ -123,7 +123,10 @@ func (v *village) settle(t *testing.T, n cluster.Node) {
 	}
 	if n.Role == cluster.RoleServer {
 		mux.Handle("GET "+clientsPath, membersOnly(a.tellClients(v.life, v.control(n.Name))))
-		mux.Handle("POST "+lull.Path, membersOnly(a.beginLull(v.control(n.Name))))
+		lulls := http.NewServeMux()
+		a.lullAPI(lulls, v.control(n.Name))
+		mux.Handle("POST "+lull.Begin.Path(), membersOnly(lulls))
+		mux.Handle("POST "+lull.End.Path(), membersOnly(lulls))
 	}
 	mux.Handle("POST "+apiservice.PartPath, membersOnly(a.partFrom(v.control(n.Name))))
 	mux.Handle("/", membersOnly(a.membersAPI()))

@@ -390,14 +390,18 @@ func TestClientsAreSentElsewhere(t *testing.T) {
 // TestWhoMayBeginALull: whoever may have to hand over the lead of etcd.
 func TestWhoMayBeginALull(t *testing.T) {
 	v := newVillageApart(t, 1)
-	var begun atomic.Int32
+	var begun, ended atomic.Int32
 	mux := http.NewServeMux()
-	mux.HandleFunc("POST "+endpoint.LullPath, func(http.ResponseWriter, *http.Request) { begun.Add(1) })
+	mux.HandleFunc("POST "+endpoint.LullPath+string(lull.End), func(http.ResponseWriter, *http.Request) { ended.Add(1) })
+	mux.HandleFunc("POST "+endpoint.LullPath+string(lull.Begin), func(http.ResponseWriter, *http.Request) { begun.Add(1) })
 	serveUnix(t, v.control("cp1"), mux)
-	begin := order{lull.Path, nothing{}, nil}
+	begin := order{lull.Begin.Path(), nothing{}, nil}
 	for _, caller := range []string{"cp2", v.spec.EtcdNodes()[0].Name, "somebody"} {
 		if err := v.post(t, caller, "cp1", begin); err != nil || begun.Swap(0) != 1 {
 			t.Errorf("%s begins none: %v", caller, err)
+		}
+		if err := v.post(t, caller, "cp1", order{lull.End.Path(), nothing{}, nil}); err != nil || ended.Swap(0) != 1 {
+			t.Errorf("%s ends none: %v", caller, err)
 		}
 	}
 	if err := v.post(t, "w1", "cp1", begin); !isRefused(err) || begun.Load() != 0 {
@@ -412,12 +416,12 @@ func TestWhoMayBeginALull(t *testing.T) {
 func TestLullKeepsItsConnections(t *testing.T) {
 	v := newVillage(t)
 	mux := http.NewServeMux()
-	mux.HandleFunc("POST "+endpoint.LullPath, func(http.ResponseWriter, *http.Request) {})
+	mux.HandleFunc("POST "+endpoint.LullPath+string(lull.Begin), func(http.ResponseWriter, *http.Request) {})
 	serveUnix(t, v.control("cp2"), mux)
 	var kept bool
 	ctx := httptrace.WithClientTrace(t.Context(), &httptrace.ClientTrace{GotConn: func(c httptrace.GotConnInfo) { kept = c.Reused }})
 	for range 2 {
-		if err := v.agents["cp1"].askForLull(ctx, v.agents["cp2"].machine.Node); err != nil {
+		if err := v.agents["cp1"].tellOfLull(ctx, v.agents["cp2"].machine.Node, lull.Begin); err != nil {
 			t.Fatal(err)
 		}
 	}

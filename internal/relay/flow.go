@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"io"
+	"sync/atomic"
 	"syscall"
 	"time"
 )
@@ -20,8 +21,8 @@ const (
 
 // Tap hears when a client and its server say something, and never what.
 type Tap interface {
-	// Asks tells that bytes of the client have come. They are held back for as long as it says.
-	Asks() (hold time.Duration)
+	// Asks tells that bytes of the client have come. They are held back until hold is closed, which must be soon, unless it is nil.
+	Asks() (hold <-chan struct{})
 	// Asked tells that some of them have been passed on.
 	Asked()
 	// Answered tells that bytes of the server have come or have been passed on, and how many wait for the client to read.
@@ -76,10 +77,10 @@ type flow struct {
 	tap      Tap
 	asks     bool // from is the client
 
-	waiting   []byte    // read and not passed on; nothing more is read meanwhile
-	until     time.Time // when that may be
-	streaming bool      // more than a message has come at once
-	moves     uint64    // how often bytes have come or gone
+	waiting   []byte      // read and not passed on; nothing more is read meanwhile
+	held      atomic.Bool // and must not be yet
+	streaming bool        // more than a message has come at once
+	moves     uint64      // how often bytes have come or gone
 	ended     bool
 }
 
@@ -124,7 +125,7 @@ func (f *flow) move() error {
 }
 
 func (f *flow) flush() error {
-	if len(f.waiting) == 0 || time.Now().Before(f.until) {
+	if len(f.waiting) == 0 || f.held.Load() {
 		return nil
 	}
 	n, err := f.send(f.waiting)
@@ -167,15 +168,23 @@ func (f *flow) copy() error {
 	f.from.readable = n == len(buffer) || f.from.ending
 	if !f.asks { // else the kernel would move bytes past a hold
 		f.streaming = n == len(buffer)
-	} else if hold := f.tap.Asks(); hold > 0 {
-		f.waiting, f.until = bytes.Clone(buffer[:n]), time.Now().Add(hold)
-		time.AfterFunc(hold, f.to.again)
+	} else if hold := f.tap.Asks(); hold != nil {
+		f.waiting = bytes.Clone(buffer[:n])
+		f.held.Store(true)
+		go f.release(hold)
 		return nil
 	}
 	sent, err := f.send(buffer[:n])
 	f.waiting = bytes.Clone(buffer[sent:n])
 	f.moved()
 	return err
+}
+
+// release runs outside of the loop.
+func (f *flow) release(hold <-chan struct{}) {
+	<-hold
+	f.held.Store(false)
+	f.to.again()
 }
 
 func (f *flow) splice() error {

@@ -18,12 +18,21 @@ type rig struct {
 	front string
 	stop  func()
 
-	hold            atomic.Int64 // what Asks says
+	hold            atomic.Int64 // for how long Asks has bytes held back
 	waiting         atomic.Int64 // the last that Answered has heard
 	clients, joined atomic.Int64 // that are not closed
 }
 
-func (r *rig) Asks() time.Duration  { return time.Duration(r.hold.Load()) }
+func (r *rig) Asks() <-chan struct{} {
+	hold := time.Duration(r.hold.Load())
+	if hold == 0 {
+		return nil
+	}
+	over := make(chan struct{})
+	time.AfterFunc(hold, func() { close(over) })
+	return over
+}
+
 func (*rig) Asked()                 {}
 func (r *rig) Answered(waiting int) { r.waiting.Store(int64(waiting)) }
 func (r *rig) Close() error         { r.joined.Add(-1); return nil }
