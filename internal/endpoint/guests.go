@@ -88,7 +88,7 @@ func (k *keeper) theirs(former netip.Addr) *tickle.Others {
 	return &k.others
 }
 
-// tickleOwn is for a machine that has lost the others. They call its clients back, and do not know of the connections
+// tickleOwn is for a machine of a minority. They call its clients back, and do not know of the connections
 // that these have made here meanwhile. The second time is for those that were made during the first.
 func (k *keeper) tickleOwn(ctx context.Context) {
 	for range 2 {

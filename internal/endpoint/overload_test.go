@@ -234,7 +234,7 @@ func TestTroubleOfAllIsNoDarkness(t *testing.T) {
 				for i, check := range []func() result{c.two, c.two, c.third} {
 					p.record(t.Context(), p.members[i], check())
 				}
-				if lit, _ := p.outlook(); !lit {
+				if !p.outlook().lit {
 					break
 				}
 			}
@@ -259,7 +259,7 @@ func TestStartIsNoOverload(t *testing.T) {
 				r := strained()
 				r.verdict = v
 				p.record(t.Context(), p.members[0], r)
-				if lit, _ := p.outlook(); lit {
+				if p.outlook().lit {
 					t.Errorf("it starts %s, and counts as one that works after verdict %d", name, v)
 				}
 			}

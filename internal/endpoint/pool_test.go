@@ -251,8 +251,8 @@ func TestOutlook(t *testing.T) {
 			m.away.Store(c.backends[i].away)
 			p.record(t.Context(), m, result{verdict: c.backends[i].verdict})
 		}
-		if lit, r := p.outlook(); lit != c.lit || r != c.reach {
-			t.Errorf("%s: lit is %v, the reach is %v", name, lit, r)
+		if o := p.outlook(); o.lit != c.lit || o.reach != c.reach {
+			t.Errorf("%s: lit is %v, the reach is %v", name, o.lit, o.reach)
 		}
 	}
 }
@@ -264,12 +264,12 @@ func TestMajorityIsNotAssumed(t *testing.T) {
 	}
 	p.members[0].away.Store(true)
 	for i, v := range []verdict{lost, ready, ready} {
-		if _, r := p.outlook(); r != reachSome {
+		if r := p.outlook().reach; r != reachSome {
 			t.Errorf("after %d checks the reach is %v", i, r)
 		}
 		p.record(t.Context(), p.members[i], result{verdict: v, begun: cut})
 	}
-	if _, r := p.outlook(); r != reachMost {
+	if r := p.outlook().reach; r != reachMost {
 		t.Errorf("two have answered since, and the reach is %v", r)
 	}
 }

@@ -81,17 +81,28 @@ func (p *pool) reach() reach {
 	return reachSome
 }
 
-// outlook is how the API servers look from here. lit: a client would be led to one that works, or no other balancer
-// would do better: they have more to do than they can, or all are in trouble.
-func (p *pool) outlook() (lit bool, r reach) {
+// outlook is how the API servers look from here.
+type outlook struct {
+	// lit: a client would be led to one that works, or no other balancer would do better: they have more
+	// to do than they can, or all are in trouble.
+	lit   bool
+	reach reach
+	works time.Time // when one has last said that it is ready, which takes a quorum of etcd
+}
+
+func (p *pool) outlook() outlook {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	r, common := p.reach(), time.Since(p.dimmed) < commonFor
+	o, common := outlook{reach: p.reach()}, time.Since(p.dimmed) < commonFor
 	for _, m := range p.members {
 		common = common && m.state != Refused
-		lit = lit || m.serves()
+		o.lit = o.lit || m.serves()
+		if m.works.After(o.works) {
+			o.works = m.works
+		}
 	}
-	return lit || common && r == reachAll, r
+	o.lit = o.lit || common && o.reach == reachAll
+	return o
 }
 
 // Reached tells whether any API server answers its clients, by the last checks. It does not block.

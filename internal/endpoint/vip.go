@@ -26,6 +26,13 @@ const darkness = 500 * time.Millisecond
 // intervals are longer. Whoever has the address by then says so several times in it.
 const leastReunion = time.Second
 
+const (
+	// unproven is how long no API server must have said that it is ready before a side is taken to have no quorum. They are asked every 2 s.
+	unproven = 4 * time.Second
+	// callAfter is how long after a parting such a side has found that out: what /readyz says of etcd may be a second old.
+	callAfter = unproven + 2*time.Second
+)
+
 // keeper runs the virtual router of this machine.
 type keeper struct {
 	log     *slog.Logger
@@ -34,7 +41,7 @@ type keeper struct {
 	others  tickle.Others    // whom the peers serve there
 	turned  chan struct{}    // one waits there when the address has come or gone
 	gone    atomic.Bool      // it has, since react looked last
-	parted  chan struct{}    // one waits there when this machine has lost most others
+	parted  chan struct{}    // one waits there when this machine has come to be of a minority
 	open    func() tickler
 	history *ledger.File[cluster.VIPChange] // nil: nowhere
 	turns   chan vrrp.Change                // that history does not have yet
@@ -77,10 +84,10 @@ func newKeeper(cfg VIP, log *slog.Logger) *keeper {
 // run takes part in keeping the address until ctx is done. Where that has moved in order
 // and left connections here it returns when serving is done as well. Without a virtual IP
 // a balancer is worth a lot still, so what fails here is logged, and tried again.
-func (k *keeper) run(ctx, serving context.Context, outlook func() (lit bool, r reach)) {
+func (k *keeper) run(ctx, serving context.Context, look func() outlook) {
 	var all sync.WaitGroup
 	defer all.Wait()
-	all.Go(func() { k.follow(ctx, outlook) })
+	all.Go(func() { k.follow(ctx, look) })
 	all.Go(func() { beat(ctx, k.tick) }) // it may wait for nft, and the router must not
 	all.Go(func() { k.react(ctx) })
 	over := make(chan struct{})
@@ -221,40 +228,67 @@ func (k *keeper) watch(ln net.Listener) {
 // while. One that is apart from the others for so long that one of them has taken the
 // address is impaired until it has heard that: it would take it back, and end all
 // connections once more.
-func (k *keeper) follow(ctx context.Context, outlook func() (lit bool, r reach)) {
+func (k *keeper) follow(ctx context.Context, look func() outlook) {
 	// The others wait for three intervals, of which one may be over as the link breaks. What is away has been so for at least resending
 	// when it is known, and is seen twice.
 	interval := time.Duration(k.config().Interval)
 	silence, reunion := max(3*listenInterval/2, 2*interval-resending), max(leastReunion, 3*interval)
 	seen, together := time.Now(), time.Now() // the last light, or the start; and the last time not apart
 	var alone time.Time                      // for the last time
+	var call caller
 	beat(ctx, func() {
 		now := time.Now()
-		lit, r := outlook()
-		if lit {
+		o := look()
+		if o.lit {
 			seen = now
 		}
-		if r != reachFew {
+		if o.reach != reachFew {
 			together = now
 		}
 		if now.Sub(together) >= silence {
 			alone = now
 		}
+		apart := now.Sub(alone) < reunion
 		switch {
-		case now.Sub(alone) < reunion, now.Sub(seen) >= darkness:
+		case apart, now.Sub(seen) >= darkness:
 			k.setImpaired(true)
-		case lit:
+		case o.lit:
 			k.setImpaired(false)
 		}
 		switch {
-		case now.Sub(alone) < reunion:
+		case apart, o.reach != reachAll && now.Sub(o.works) >= unproven:
 			k.setSide(vrrp.Minority)
-		case r == reachMost:
+		case o.reach == reachMost:
 			k.setSide(vrrp.Majority)
 		default:
 			k.setSide(vrrp.Neither)
 		}
+		if runner := k.router(); call.due(now, o) && runner != nil {
+			runner.Remind()
+		}
 	})
+}
+
+// caller is for a side that has etcd's quorum without having most servers, as it may where etcd has machines of its own. It cannot
+// know whether the other side works too, so it calls the clients only once for each time that it comes to work (ADR 0053).
+type caller struct {
+	parted time.Time // zero: most servers are reached
+	called bool
+}
+
+func (c *caller) due(now time.Time, o outlook) bool {
+	switch {
+	case o.reach == reachAll || o.reach == reachMost:
+		*c = caller{}
+	case c.parted.IsZero():
+		c.parted = now
+	case now.Sub(o.works) >= unproven:
+		c.called = false
+	case !c.called && now.Sub(c.parted) >= callAfter:
+		c.called = true
+		return true
+	}
+	return false
 }
 
 func (k *keeper) setImpaired(impaired bool) { //nolint:revive // a state, not a switch between two functions

@@ -10,11 +10,13 @@ import (
 	"net/http/httptest"
 	"net/netip"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
+	"unicode"
 
 	"github.com/google/go-cmp/cmp"
 
@@ -82,8 +84,8 @@ func TestKeeperFollowsTheBalancer(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 8*time.Second)
 		defer cancel()
 		apart := func(at time.Duration) bool { return at >= 6*time.Second && at < 6300*time.Millisecond }
-		go k.follow(ctx, func() (bool, reach) {
-			return !dark(time.Since(start)), map[bool]reach{true: reachFew}[apart(time.Since(start))]
+		go k.follow(ctx, func() outlook {
+			return outlook{lit: !dark(time.Since(start)), reach: map[bool]reach{true: reachFew}[apart(time.Since(start))]}
 		})
 		for _, step := range []struct {
 			at   time.Duration
@@ -119,8 +121,8 @@ func TestKeeperWithALongInterval(t *testing.T) {
 		cfg := testVIP()
 		cfg.Interval = cluster.Duration(5 * time.Second)
 		k, start := newKeeper(cfg, slog.New(slog.DiscardHandler)), time.Now()
-		go k.follow(t.Context(), func() (bool, reach) {
-			return true, map[bool]reach{true: reachFew}[time.Since(start) < 11*time.Second]
+		go k.follow(t.Context(), func() outlook {
+			return outlook{lit: true, reach: map[bool]reach{true: reachFew}[time.Since(start) < 11*time.Second]}
 		})
 		for _, step := range []struct {
 			second time.Duration
@@ -135,6 +137,61 @@ func TestKeeperWithALongInterval(t *testing.T) {
 			k.mu.Unlock()
 		}
 	})
+}
+
+// TestSideWithoutQuorumIsTheMinority, however many servers it has, and though they answer from their caches. An election makes none.
+func TestSideWithoutQuorumIsTheMinority(t *testing.T) {
+	for r, want := range map[reach][2]vrrp.Side{
+		reachAll:  {vrrp.Neither, vrrp.Neither},
+		reachMost: {vrrp.Majority, vrrp.Minority},
+		reachSome: {vrrp.Neither, vrrp.Minority},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			k, o := newKeeper(testVIP(), slog.New(slog.DiscardHandler)), outlook{lit: true, reach: r, works: time.Now()}
+			go k.follow(t.Context(), func() outlook { return o })
+			var got [2]vrrp.Side
+			for i := range got {
+				<-time.After(3 * time.Second)
+				synctest.Wait()
+				k.mu.Lock()
+				got[i] = k.stands
+				k.mu.Unlock()
+			}
+			if got != want {
+				t.Errorf("with the reach %v its sides after 3 and 6 s are %v, want %v", r, got, want)
+			}
+		})
+	}
+}
+
+func TestWhenClientsAreCalled(t *testing.T) {
+	// A letter a second: the reach is all, most, some or few, in capitals when an API server says that it is ready.
+	reaches := map[rune]reach{'a': reachAll, 'm': reachMost, 's': reachSome, 'f': reachFew}
+	for seconds, want := range map[string][]int{
+		"ASsSsSsSsSsSsSsSsSsSs": {7},
+		"ASFFFFFFFF":            {7},
+		"ASMMMMMMMM":            nil,
+		"ASSsssssssss":          nil,
+		"ASssssssssSS":          {10},
+		"ASSSSSSSssssSS":        {7, 12},
+		"ASSSSSSSASSSSSSS":      {7, 15},
+	} {
+		var c caller
+		var o outlook
+		var got []int
+		for i, letter := range seconds {
+			now := time.Unix(int64(i), 0)
+			if o.reach = reaches[unicode.ToLower(letter)]; unicode.IsUpper(letter) {
+				o.works = now
+			}
+			if c.due(now, o) {
+				got = append(got, i)
+			}
+		}
+		if !slices.Equal(got, want) {
+			t.Errorf("%s: after %v seconds, want %v", seconds, got, want)
+		}
+	}
 }
 
 func TestKeeperWithoutRouter(t *testing.T) {
@@ -323,7 +380,7 @@ func TestClientsOfAMinorityLookAgain(t *testing.T) {
 		out := &notes{holder: &pocket{}, sent: map[netip.AddrPort]int{}}
 		k.open = func() tickler { return out }
 		go k.react(t.Context())
-		go k.follow(t.Context(), func() (bool, reach) { return true, reachFew })
+		go k.follow(t.Context(), func() outlook { return outlook{lit: true, reach: reachFew} })
 		<-time.After(300 * time.Millisecond)
 		late := netip.MustParseAddrPort("192.0.2.2:40000")
 		k.clients.Add(late, stub{out.holder, make(chan bool, 1)})

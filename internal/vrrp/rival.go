@@ -72,7 +72,7 @@ type Side int
 const (
 	Neither  Side = iota // all are reached, or it is not known: at each reminder
 	Majority             // every second if it is healthy, and at first more often
-	Minority             // never
+	Minority             // never: it has lost most others, or some of them and the quorum
 )
 
 // SetSide says where this router is from now on.
@@ -90,6 +90,16 @@ func (r *Runner) SetSide(side Side) {
 			for after := time.Duration(0); after < insistFor; after += insistEvery {
 				r.announce = append(r.announce, now.Add(after))
 			}
+		}
+		return nil
+	})
+}
+
+// Remind has an active router tell the neighbours now where the addresses are, whatever its side. It does not wait for that.
+func (r *Runner) Remind() {
+	r.command(func(now time.Time) []action {
+		if r.router.state == Active {
+			r.told, r.announce = now, []time.Time{now, now.Add(insistEvery)} // one may be lost
 		}
 		return nil
 	})

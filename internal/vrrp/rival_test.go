@@ -94,6 +94,8 @@ func TestWhoRemindsTheNeighbours(t *testing.T) {
 		p.runners[1].SetImpaired(true)
 		p.runners[1].SetSide(Minority)
 		tells(1, time.Minute, 0, 0)
+		time.AfterFunc(time.Second, p.runners[1].Remind)
+		tells(1, time.Minute, 2, 2)
 		p.runners[0].SetSide(Majority)
 		tells(0, insistFor, 9, 11)
 		tells(0, time.Minute, 59, 61)
