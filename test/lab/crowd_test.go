@@ -3,11 +3,10 @@
 package lab_test
 
 import (
+	"errors"
 	"fmt"
 	"net"
 	"os"
-	"os/exec"
-	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -23,17 +22,21 @@ func TestHalfOpenConnections(t *testing.T) {
 	l.awaitReady(t)
 	holder := l.holder(t, "cp1", "cp2", "cp3")
 	defer l.sparesContainers(t)()
-	w, end := l.underWrites(t, "half-open")
-	var leave func()
+	_, end := l.underWritesAt(t, virtualAPI, "half-open")
+	var refused error
 	stand := func() (all bool) {
-		leave = l.crowd(t, virtualIP+":6443", mute, slow)
+		defer l.crowd(t, virtualAPI, mute, slow)()
+		refused = nil
+		for range 3 { // at its own address, wherever the virtual one is; none is tried again
+			refused = errors.Join(refused, l.askAt(t, others(holder)[0], addressOf(holder)))
+		}
 		resident := l.memory(t, holder, "endpoint")
 		open := strings.Count(l.on(t, holder, "ss", "-Htn", "state", "established", "sport", "=", ":6443"), "\n")
 		t.Logf("the balancer takes %d MiB with %d connections", resident>>20, open)
 		if resident > 256<<20 {
 			t.Error("that is too much")
 		}
-		return open >= mute/2 // on a slow computer the first have been turned away before the last are there
+		return open >= mute/2 // on a slow computer the first have been turned away by now
 	}
 	// Three servers and the crowd share two processors: the address may move for want
 	// of them, and that ends all connections with it.
@@ -41,15 +44,11 @@ func TestHalfOpenConnections(t *testing.T) {
 		if tries == 1 {
 			t.Fatal("they are too few")
 		}
-		leave()
 		holder = l.holder(t, "cp1", "cp2", "cp3")
 	}
-	have := w.count()
-	for range 10 {
-		eventually(t, 10*time.Second, func() error { return l.ask(t, others(holder)[0]) }) // the address may move meanwhile, too
+	if refused != nil {
+		t.Error(refused)
 	}
-	eventually(t, 5*time.Second, func() error { return atLeast(w, have+10) })
-	leave()
 	end()
 }
 
@@ -57,15 +56,11 @@ func TestHalfOpenConnections(t *testing.T) {
 // second, from the network of the lab's switch. They are another process, see beCrowd.
 func (l *lab) crowd(t *testing.T, address string, mute, slow int) (leave func()) {
 	t.Helper()
-	pid, err := os.ReadFile(filepath.Join(tests.dir, "labs", l.name, "lab.pid"))
-	if err != nil {
-		t.Fatal(err)
-	}
 	self, err := os.Executable()
 	if err != nil {
 		t.Fatal(err)
 	}
-	cmd := exec.CommandContext(t.Context(), "nsenter", "-t", strings.TrimSpace(string(pid)), "-n", self)
+	cmd := l.switchCommand(t, self)
 	cmd.Env = append(os.Environ(), fmt.Sprintf("%s=%s %d %d", crowdVariable, address, mute, slow))
 	crowd := testnet.Talk(t, cmd)
 	if word := <-crowd.Lines; word != "here" {

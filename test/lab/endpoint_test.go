@@ -17,7 +17,10 @@ import (
 	"kuorum/internal/endpoint"
 )
 
-const virtualIP = "198.18.0.254"
+const (
+	virtualIP  = "198.18.0.254"
+	virtualAPI = virtualIP + ":6443"
+)
 
 // holders are the machines that have the virtual IP on a link, and so tell their
 // neighbours.
@@ -155,7 +158,9 @@ func TestBalancersRestartTogether(t *testing.T) {
 	for _, name := range others("") {
 		before[name] = l.pids(t, name)
 	}
-	w, end := l.underWrites(t, "balancers")
+	holders := l.watchHolders(t, others("")...)
+	w, end := l.underWritesAt(t, virtualAPI, "balancers")
+	w.goesOn(t)
 	var all sync.WaitGroup
 	for _, name := range others("") {
 		all.Go(func() {
@@ -165,11 +170,11 @@ func TestBalancersRestartTogether(t *testing.T) {
 		})
 	}
 	all.Wait()
-	have := w.count()
-	eventually(t, 10*time.Second, func() error { return atLeast(w, have+10) })
+	w.goesOn(t)
 	l.holder(t, "cp1", "cp2", "cp3")
 	l.awaitReady(t)
 	end()
+	holders.oneAtATime(t, others("")...)
 	for _, name := range others("") {
 		for program, pid := range l.pids(t, name) {
 			if was := before[name][program]; (was != pid) != (program == "endpoint") {
@@ -180,7 +185,7 @@ func TestBalancersRestartTogether(t *testing.T) {
 }
 
 // TestVirtualIPIsAtOnePlace looks all the time at all servers while the holder is
-// killed, frozen, stopped and cut off, and finds it twice never, but for a server
+// killed, frozen, stopped and cut off, and finds it twice for a moment only, but for a server
 // that cannot know: one that is frozen or cut off.
 func TestVirtualIPIsAtOnePlace(t *testing.T) {
 	l := threeServers(t)
@@ -198,14 +203,16 @@ func TestVirtualIPIsAtOnePlace(t *testing.T) {
 			})
 			rest := others(holder)
 			l.run(t, "leader", "move", "etcd", rest[0]) // no API server is ready during an election
+			knowing := rest
+			if strings.Contains(args[2], "/") {
+				knowing = others("")
+			}
+			holders := l.watchHolders(t, knowing...)
 			l.run(t, args...)
 			eventually(t, 5*time.Second, func() error { return l.ask(t, rest[0]) })
-			for range 10 {
-				if has := l.holders(t, rest...); len(has) > 1 {
-					t.Errorf("the virtual IP is at %q", has)
-				}
-			}
 			l.awaitChange(t, "vip", change{From: holder, Why: why[how[1]]})
+			l.holder(t, knowing...)
+			holders.oneAtATime(t, knowing...)
 		})
 	}
 }

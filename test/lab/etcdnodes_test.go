@@ -91,13 +91,6 @@ func TestEtcdNodes(t *testing.T) {
 	t.Run("new authorities", l.rotateWithEtcdNodes)
 }
 
-// goesOn waits until ten more writes are acknowledged.
-func (w *writer) goesOn(t *testing.T) {
-	t.Helper()
-	have := w.count()
-	eventually(t, 15*time.Second, func() error { return atLeast(w, have+10) })
-}
-
 func memberAt(node string) string { return "198.18.0.5" + strings.TrimPrefix(node, "e") + ":2379" }
 
 // connectionsWith are a server's ends of those that it has with the member of an etcd node.

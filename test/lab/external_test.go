@@ -3,7 +3,6 @@
 package lab_test
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
 	"net/netip"
@@ -142,11 +141,7 @@ func TestExternalEtcd(t *testing.T) {
 	l := &lab{name: "external"}
 	t.Cleanup(func() { kuorum(t, "down", l.name) })
 	kuorum(t, "up", "--wait=false", "--no-switch", "-f", file)
-	pid, err := os.ReadFile(filepath.Join(tests.dir, "labs", l.name, "lab.pid"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	e.pid = string(bytes.TrimSpace(pid))
+	e.pid = l.switchPID(t)
 	t.Cleanup(func() { e.kill("m1", "m2", "m3") })
 	eventually(t, time.Minute, func() error {
 		if s := l.status(t); s.State != "no quorum" || !strings.Contains(fmt.Sprint(s.Findings), "connection refused") {

@@ -173,12 +173,7 @@ func TestAnyServerMayLosePower(t *testing.T) {
 // has ended.
 func (l *lab) listen(t *testing.T, address string) <-chan error {
 	t.Helper()
-	network, err := os.ReadFile(filepath.Join(tests.dir, "labs", l.name, "lab.pid"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	cmd := exec.CommandContext(t.Context(), "nsenter", "-t", strings.TrimSpace(string(network)), "-n",
-		"bash", "-ec", "exec 3<>/dev/tcp/"+address+"/10250; echo here; exec cat <&3")
+	cmd := l.switchCommand(t, "bash", "-ec", "exec 3<>/dev/tcp/"+address+"/10250; echo here; exec cat <&3")
 	cmd.Stderr = t.Output()
 	out, err := cmd.StdoutPipe()
 	if err := errors.Join(err, cmd.Start()); err != nil {

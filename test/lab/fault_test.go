@@ -66,14 +66,25 @@ func (l *lab) switchRules(t *testing.T) string {
 	return l.onSwitch(t, "nft", "list", "ruleset")
 }
 
-// onSwitch runs a command in the network of the lab's switch, which no cut between machines parts from any.
-func (l *lab) onSwitch(t *testing.T, command ...string) string {
+// switchPID is a process in the network of the lab's switch, which no cut between machines parts from any.
+func (l *lab) switchPID(t *testing.T) string {
 	t.Helper()
 	pid, err := os.ReadFile(filepath.Join(tests.dir, "labs", l.name, "lab.pid"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	out, err := exec.CommandContext(t.Context(), "nsenter", append([]string{"-t", strings.TrimSpace(string(pid)), "-n"}, command...)...).CombinedOutput()
+	return strings.TrimSpace(string(pid))
+}
+
+func (l *lab) switchCommand(t *testing.T, command ...string) *exec.Cmd {
+	t.Helper()
+	return exec.CommandContext(t.Context(), "nsenter", append([]string{"-t", l.switchPID(t), "-n"}, command...)...)
+}
+
+// onSwitch runs a command in that network.
+func (l *lab) onSwitch(t *testing.T, command ...string) string {
+	t.Helper()
+	out, err := l.switchCommand(t, command...).CombinedOutput()
 	if err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}

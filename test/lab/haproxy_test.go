@@ -184,7 +184,7 @@ func (l *lab) pastHolders(t *testing.T, since time.Time) []change {
 }
 
 // balancersFollow: a watch through the address goes on, on its connection, while a server
-// comes; one that has gone is asked no more; and HAProxy and keepalived are the same
+// comes and goes; one that has gone is asked no more; and HAProxy and keepalived are the same
 // processes.
 func (l *lab) balancersFollow(t *testing.T) {
 	before := l.balancerPIDs(t)
@@ -200,13 +200,13 @@ func (l *lab) balancersFollow(t *testing.T) {
 			})
 		}
 	}
-	_, end := l.underWrites(t, "balancers")
+	_, end := l.underWritesAt(t, virtualAPI, "balancers")
 	watch := throughVIP(l, "cp1", "get", "configmaps", "--watch", "--output-watch-events")
 	newest := func(name string) string { return l.on(t, name, "pgrep", "-nx", "haproxy") }
-	workers := map[string]string{"lb1": newest("lb1"), "lb2": newest("lb2")}
-	grow := func() {
-		l.run(t, "lab", "add", "cp2")
-		leads(2)
+	change := func(verb string, servers int) {
+		workers := map[string]string{"lb1": newest("lb1"), "lb2": newest("lb2")}
+		l.run(t, "lab", verb, "cp2")
+		leads(servers)
 		for _, name := range balancers() {
 			eventually(t, 15*time.Second, func() error { // a reload makes another worker
 				if newest(name) == workers[name] {
@@ -216,15 +216,16 @@ func (l *lab) balancersFollow(t *testing.T) {
 			})
 		}
 	}
-	if err := untilSaid(t, watch, "", "ADDED", grow); err != nil {
+	grow := func() {
+		change("add", 2)
+		if err := l.ask(t, "cp2"); err != nil {
+			t.Error(err)
+		}
+	}
+	if err := untilSaid(t, watch, "", "ADDED", grow, func() { change("remove", 1) }); err != nil {
 		t.Error(err)
 	}
 	end()
-	if err := l.ask(t, "cp2"); err != nil {
-		t.Error(err)
-	}
-	l.run(t, "lab", "remove", "cp2")
-	leads(1)
 	eventually(t, 10*time.Second, func() error { return l.ask(t, "cp1") })
 	for range 20 {
 		if err := l.ask(t, "cp1"); err != nil {

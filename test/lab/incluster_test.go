@@ -18,6 +18,7 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/watch"
 	typed "k8s.io/client-go/kubernetes/typed/core/v1"
+	"k8s.io/client-go/rest"
 	"k8s.io/client-go/tools/clientcmd"
 
 	"kuorum/internal/host"
@@ -192,7 +193,13 @@ func (n podNetwork) keep(t *testing.T, address string) (ask func(*testing.T)) {
 // clientIn is an administrator in a pod, with a connection of its own.
 func (l *lab) clientIn(t *testing.T, network podNetwork) *typed.CoreV1Client {
 	t.Helper()
-	config, err := clientcmd.BuildConfigFromFlags("https://"+serviceOfAPI, filepath.Join(tests.dir, "labs", l.name, "admin.conf"))
+	return typed.NewForConfigOrDie(l.configIn(t, network, serviceOfAPI))
+}
+
+// configIn is that of an administrator in a network, who knows the API at HOST:PORT.
+func (l *lab) configIn(t *testing.T, network podNetwork, address string) *rest.Config {
+	t.Helper()
+	config, err := clientcmd.BuildConfigFromFlags("https://"+address, filepath.Join(tests.dir, "labs", l.name, "admin.conf"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -204,5 +211,5 @@ func (l *lab) clientIn(t *testing.T, network podNetwork) *typed.CoreV1Client {
 		return conn, err
 	}
 	config.Proxy = http.ProxyURL(nil)
-	return typed.NewForConfigOrDie(config)
+	return config
 }

@@ -317,10 +317,10 @@ func TestInotifyLimitIsRaised(t *testing.T) {
 }
 
 // TestPodNetworkOfSomebodyElse: with the backend none a node waits for the CNI plugin of its owner,
-// and pods run with it.
+// and pods run with it. This cluster has no virtual IP either.
 func TestPodNetworkOfSomebodyElse(t *testing.T) {
 	besideShared(t)
-	const bare = "apiVersion: kuorum.dev/v1alpha1\nkind: Cluster\nspec: {servers: 1, network: {backend: none}}\nmetadata: {name: bare}\n"
+	const bare = "apiVersion: kuorum.dev/v1alpha1\nkind: Cluster\nspec: {servers: 1, network: {backend: none}, endpoint: {type: local}}\nmetadata: {name: bare}\n"
 	file := fileOf(t, bare)
 	l := ownLab(t, "bare", "-f", file)
 	eventually(t, time.Minute, func() error {
@@ -338,5 +338,8 @@ func TestPodNetworkOfSomebodyElse(t *testing.T) {
 	l.kubectl(t, "wait", "--for=condition=Ready", "pod/guest", "--timeout=60s")
 	if ip := l.kubectl(t, "get", "pod", "guest", "-o", "jsonpath={.status.podIP}"); !strings.HasPrefix(ip, "10.244.77.") {
 		t.Errorf("the pod is at %s: not by the plugin of its owner", ip)
+	}
+	if has, err := l.holders(t, "cp1"), l.askAt(t, "cp1", addressOf("cp1")); len(has) > 0 || err != nil {
+		t.Errorf("the virtual IP is at %q; at the server's own address: %v", has, err)
 	}
 }

@@ -3,7 +3,6 @@
 package lab_test
 
 import (
-	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -82,36 +81,6 @@ func (l *lab) awaitMembers(t *testing.T, servers []string) {
 		return nil
 	})
 }
-
-// underWrites runs a writer until the function that it returns is called,
-// which checks what the writer was told.
-func (l *lab) underWrites(t *testing.T, prefix string) (w *writer, end func()) {
-	t.Helper()
-	w = &writer{maps: l.client(t).ConfigMaps("default"), prefix: prefix, every: 100 * time.Millisecond}
-	ctx, cancel := context.WithCancel(t.Context())
-	var done sync.WaitGroup
-	done.Go(func() { w.run(ctx) })
-	t.Cleanup(func() { cancel(); done.Wait() })
-	return w, func() {
-		t.Helper()
-		have := w.count()
-		eventually(t, 15*time.Second, func() error { return atLeast(w, have+10) }) // they go on
-		cancel()
-		done.Wait()
-		t.Logf("%d writes acknowledged, the longest gap between two: %v", len(w.acked), w.gap.Round(time.Millisecond))
-		if w.gap >= outageFrom {
-			t.Log(w.during)
-		}
-		if w.gap > max(longestGap, w.patience) {
-			t.Errorf("for %v nothing could be written, %s", w.gap, w.during)
-		}
-		w.checkKept(t)
-	}
-}
-
-// longestGap is what a planned change of the members may cost writers. Most of
-// it is for a busy computer: it is a quarter of a second on a quiet one.
-const longestGap = 5 * time.Second
 
 // joinToken is what `kuorum token create -o json` prints.
 type joinToken struct{ ID, Role, Secret, Pin, Server string }

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"kuorum/internal/endpoint"
+	"kuorum/internal/testnet"
 )
 
 // writeAt writes by one server's own API server, which has the time that a person
@@ -50,9 +51,9 @@ func partings() []parting {
 // storm is more elections than any parting may cost, also on a busy host; most cost one or two.
 const storm = 6
 
-// TestPartings: whichever way the network breaks, who asks from outside can write
-// again soon, a side without a quorum acknowledges nothing, the virtual IP is at one
-// server of each side at most, and when the network is whole again so is the cluster,
+// TestPartings: whichever way the network breaks, who asks at the virtual IP can write
+// again soon, a side without a quorum acknowledges nothing, the address is at one
+// server of the other side, and when the network is whole again so is the cluster,
 // with all that it has acknowledged. No container is touched.
 func TestPartings(t *testing.T) {
 	l := threeServers(t)
@@ -90,10 +91,13 @@ func (l *lab) part(t *testing.T, p parting) {
 	rest := others(leader)
 	l.run(t, "leader", "move", "vip", leader)
 	before := l.leads(t)["etcd"].Term
-	w, end := l.underWrites(t, "part")
+	holders := l.watchHolders(t, others("")...)
+	prefix := fmt.Sprint("part-", time.Now().Unix()) // a parting that has failed leaves its objects
+	w, end := l.underWritesAt(t, virtualAPI, prefix)
 	w.patience = 15 * time.Second // etcd's own timers, and a busy host
 	t.Cleanup(func() { l.run(t, "fault", "heal", "--all") })
-	l.fault(t, append([]string{"cut"}, p.cut(leader, rest[0], rest[1])...)...)
+	cut := p.cut(leader, rest[0], rest[1])
+	l.fault(t, append([]string{"cut"}, cut...)...)
 	have := w.count()
 	eventually(t, w.patience, func() error { return atLeast(w, have+10) })
 
@@ -106,28 +110,24 @@ func (l *lab) part(t *testing.T, p parting) {
 			l.saysNoLeader(t, server)
 		}
 	}
-	majority := slices.DeleteFunc([]string{"cp1", "cp2", "cp3"}, func(name string) bool { return slices.Contains(minority, name) })
-	for _, side := range [][]string{minority, majority} {
-		eventually(t, 5*time.Second, func() error {
-			if has := l.holders(t, side...); len(has) > 1 {
-				return fmt.Errorf("the virtual IP is at %q, which are of one side", has)
-			}
-			return nil
-		})
+	if slices.Contains(cut, "--port") {
+		minority = nil // of the virtual IP: the balancer of a server without etcd leads to the others
 	}
+	majority := slices.DeleteFunc([]string{"cp1", "cp2", "cp3"}, func(name string) bool { return slices.Contains(minority, name) })
 	eventually(t, w.patience, func() error {
-		if has := l.holders(t, others("")...); len(has) == 0 || len(has) > p.holders {
-			return fmt.Errorf("the virtual IP is at %q", has)
+		if has := l.holders(t, others("")...); len(has) > p.holders || len(l.holders(t, majority...)) != 1 {
+			return fmt.Errorf("the virtual IP is at %q, and the quorum with %q", has, majority)
 		}
 		return nil
 	})
-	if wrong := l.holders(t, minority...); len(wrong) > 0 && len(l.holders(t, majority...)) > 0 {
+	if wrong := l.holders(t, minority...); len(wrong) > 0 {
 		l.calledBack(t, wrong[0])
 	}
 	l.run(t, "fault", "heal", "--all")
 	l.awaitReady(t)
 	l.holder(t, "cp1", "cp2", "cp3")
 	end()
+	holders.oneAtATime(t, majority...)
 	l.awaitEtcd(t, "healthy")
 	if after := l.leads(t)["etcd"].Term; after-before > storm {
 		t.Errorf("it cost %d elections", after-before)
@@ -151,7 +151,7 @@ func (l *lab) saysNoLeader(t *testing.T, server string) {
 // calledBack misleads a neighbour that reaches both sides, as the answer of a holder without a quorum does. Twice: a usual reminder may come by chance.
 func (l *lab) calledBack(t *testing.T, wrong string) {
 	t.Helper()
-	hardware := strings.Fields(l.on(t, wrong, "ip", "-brief", "link", "show", "dev", "eth0"))[2]
+	hardware := l.hardware(t, wrong)
 	link := strings.Fields(l.onSwitch(t, "ip", "route", "get", virtualIP))[2]
 	for range 2 {
 		l.onSwitch(t, "ip", "neighbour", "replace", virtualIP, "dev", link, "lladdr", hardware, "nud", "reachable")
@@ -162,6 +162,35 @@ func (l *lab) calledBack(t *testing.T, wrong string) {
 			return nil
 		})
 	}
+}
+
+// hardware is the address of a machine's link.
+func (l *lab) hardware(t *testing.T, machine string) string {
+	t.Helper()
+	return strings.Fields(l.on(t, machine, "ip", "-brief", "link", "show", "dev", "eth0"))[2]
+}
+
+// staysAway: a neighbour that reaches both sides leaves a holder without a quorum, and is not called there again for longer than
+// from one reminder to the next.
+func (l *lab) staysAway(t *testing.T, wrong string) {
+	t.Helper()
+	hardware, there := l.hardware(t, wrong), time.Now()
+	changes := testnet.Talk(t, l.switchCommand(t, "ip", "-4", "monitor", "neigh"))
+	patiently(t, 30*time.Second, func() error {
+		seen := []string{l.onSwitch(t, "ip", "neighbour", "show", virtualIP)}
+		for len(changes.Lines) > 0 {
+			seen = append(seen, <-changes.Lines)
+		}
+		if slices.ContainsFunc(seen, func(line string) bool {
+			return strings.HasPrefix(line, virtualIP+" ") && strings.Contains(line, hardware)
+		}) {
+			there = time.Now()
+		}
+		if time.Since(there) < 12*time.Second {
+			return fmt.Errorf("%v ago clients of the virtual IP were with %s, which has no quorum", time.Since(there).Round(time.Second), wrong)
+		}
+		return nil
+	})
 }
 
 // TestFlappingLink: a server whose link comes and goes every second, for a minute,
@@ -178,7 +207,8 @@ func TestFlappingLink(t *testing.T) {
 		l.run(t, "leader", "move", what, leader)
 	}
 	before := l.leads(t)["etcd"].Term
-	w, end := l.underWrites(t, "flap")
+	holders := l.watchHolders(t, others(leader)...)
+	w, end := l.underWritesAt(t, virtualAPI, "flap")
 	w.patience = 10 * time.Second
 	t.Cleanup(func() { l.run(t, "fault", "heal", "--all") })
 	beat := time.NewTicker(time.Second)
@@ -194,6 +224,7 @@ func TestFlappingLink(t *testing.T) {
 	}
 	l.awaitReady(t)
 	end()
+	holders.oneAtATime(t, others(leader)...)
 	after := l.leads(t)["etcd"].Term
 	t.Logf("writes stopped for %v in all, %v at most; %d elections", w.outage.Round(10*time.Millisecond), w.gap.Round(10*time.Millisecond), after-before)
 	if w.outage > minute/2 {
@@ -205,13 +236,16 @@ func TestFlappingLink(t *testing.T) {
 }
 
 // fourOfSeven: of seven voters, four go on without three. At first API servers
-// still send three writes of seven to those that have vanished, and wait (ADR 0019).
+// still send three writes of seven to those that have vanished, and wait (ADR 0019). Each side has one of
+// two servers, and that without a quorum is the last to tell the neighbours that it has the virtual IP.
 func (l *lab) fourOfSeven(t *testing.T) {
-	w, end := l.underWrites(t, "split")
+	l.onceWell(t, "leader", "move", "vip", "cp1")
+	w, end := l.underWritesAt(t, virtualAPI, "split")
 	w.patience = 20 * time.Second
+	t.Cleanup(func() { l.run(t, "fault", "heal", "--all") })
 	l.run(t, "fault", "cut", "cp1,e1,e2,e3,e4|cp2,e5,e6,e7")
-	have := w.count()
-	eventually(t, 2*w.patience, func() error { return atLeast(w, have+10) })
+	l.staysAway(t, "cp2")
+	w.goesOn(t)
 	for range 3 {
 		if l.writeAt(t, "cp2", "minority") {
 			t.Error("cp2 reaches three voters of seven and acknowledges a write")
@@ -225,7 +259,9 @@ func (l *lab) fourOfSeven(t *testing.T) {
 
 // threeOfSix: of six voters, neither half acknowledges anything.
 func (l *lab) threeOfSix(t *testing.T) {
-	l.kubectl(t, "create", "configmap", "before")
+	w, end := l.underWritesAt(t, virtualAPI, "six")
+	w.patience = 3 * time.Minute // none is acknowledged for as long as it lasts
+	w.goesOn(t)
 	l.run(t, "fault", "cut", "cp1,e2,e3,e4|cp2,e5,e6,e7")
 	eventually(t, 20*time.Second, func() error { // what was under way may still come through
 		for _, server := range []string{"cp1", "cp2"} {
@@ -248,7 +284,6 @@ func (l *lab) threeOfSix(t *testing.T) {
 	}
 	l.run(t, "fault", "heal", "--all")
 	l.awaitReady(t)
-	l.kubectl(t, "create", "configmap", "whole")
-	l.kubectl(t, "get", "configmap", "before")
 	l.holder(t, "cp1", "cp2")
+	end()
 }

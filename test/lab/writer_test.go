@@ -19,7 +19,7 @@ import (
 	typed "k8s.io/client-go/kubernetes/typed/core/v1"
 )
 
-// writer makes ConfigMaps one after another through the host's address and
+// writer makes ConfigMaps one after another and
 // keeps the names of those that the API acknowledged.
 type writer struct {
 	maps   typed.ConfigMapInterface
@@ -40,8 +40,57 @@ type writer struct {
 	outage time.Duration
 }
 
-// outageFrom is how long a gap between two writes is that counts as an outage.
-const outageFrom = time.Second
+// underWrites runs a writer at the host's address until the function that it returns is called,
+// which checks what the writer was told.
+func (l *lab) underWrites(t *testing.T, prefix string) (w *writer, end func()) {
+	t.Helper()
+	return writeBy(t, l.client(t), prefix)
+}
+
+// underWritesAt is underWrites for a neighbour of all machines, who knows the API at HOST:PORT.
+func (l *lab) underWritesAt(t *testing.T, address, prefix string) (w *writer, end func()) {
+	t.Helper()
+	config := l.configIn(t, podNetwork("/proc/"+l.switchPID(t)+"/ns/net"), address)
+	config.QPS, config.Timeout = -1, 2*time.Second
+	return writeBy(t, typed.NewForConfigOrDie(config), prefix)
+}
+
+func writeBy(t *testing.T, client *typed.CoreV1Client, prefix string) (w *writer, end func()) {
+	t.Helper()
+	w = &writer{maps: client.ConfigMaps("default"), prefix: prefix, every: 100 * time.Millisecond}
+	ctx, cancel := context.WithCancel(t.Context())
+	var done sync.WaitGroup
+	done.Go(func() { w.run(ctx) })
+	t.Cleanup(func() { cancel(); done.Wait() })
+	return w, func() {
+		t.Helper()
+		w.goesOn(t)
+		cancel()
+		done.Wait()
+		t.Logf("%d writes acknowledged, the longest gap between two: %v", len(w.acked), w.gap.Round(time.Millisecond))
+		if w.outage > 0 {
+			t.Log(w.during)
+		}
+		if w.gap > max(longestGap, w.patience) {
+			t.Errorf("for %v nothing could be written, %s", w.gap, w.during)
+		}
+		w.checkKept(t)
+	}
+}
+
+// longestGap is what a planned change of the members may cost writers. Most of
+// it is for a busy computer: it is a quarter of a second on a quiet one.
+const longestGap = 5 * time.Second
+
+// goesOn waits until ten more writes are acknowledged.
+func (w *writer) goesOn(t *testing.T) {
+	t.Helper()
+	have := w.count()
+	eventually(t, 15*time.Second, func() error { return atLeast(w, have+10) })
+}
+
+// outageFrom is how much longer than the writer's own pause a gap is that counts as an outage.
+const outageFrom = 300 * time.Millisecond
 
 func (w *writer) run(ctx context.Context) {
 	disk := &diskWatch{last: time.Now()}
@@ -80,7 +129,7 @@ func (w *writer) took(name string, stood time.Duration, refusals []string) {
 		w.during = fmt.Sprintf("until %s, beside %v in which the host's disk took no write; the API said %q",
 			time.Now().Format(time.StampMilli), stood.Round(time.Millisecond), refusals)
 	}
-	if gap >= outageFrom {
+	if gap >= w.every+outageFrom {
 		w.outage += gap
 	}
 	w.acked, w.last = append(w.acked, name), time.Now()
