@@ -1,13 +1,13 @@
 // Command failover measures how long users of a cluster are cut off when its
 // most important server fails, as root, with what `make build` left in bin. That
 // server is etcd's leader, holds the virtual IP, and its controller-manager and
-// scheduler lead. Probes start every 5 ms, writes every 10 and new connections every
-// 50, from the machines' own network.
+// scheduler lead. Probes of each kind start every 5 ms, from the machines' own network;
+// where that takes all processors, -every 5ms,10ms,50ms takes half as much.
 //
-//	go run ./bench/failover [-n 5] [-rounds 2] [-faults kill,freeze,cut,split,split-other,split-pair,api-kill,api-freeze,etcd-freeze,move,roll,burst] [-systems kuorum,guide,tuned,service,worker] [-seen FILE]
+//	go run ./bench/failover [-n 5] [-rounds 2] [-faults kill,freeze,cut,split,split-other,split-pair,api-kill,api-freeze,api-stop,etcd-freeze,move,roll,burst] [-systems kuorum,guide,tuned,service,worker] [-seen FILE]
 //
 // Fifty tries take hours. With -seen each is kept in FILE as it ends, and the table is of all
-// that the file has: those of earlier calls count.
+// that the file has: those of earlier calls count, whatever their flags were.
 //
 // The systems run the same upstream programs in labs of the same kind, one after
 // the other, in rounds. "guide" has HAProxy and keepalived with the values of
@@ -19,7 +19,6 @@ package main
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -32,6 +31,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"kuorum/internal/pause"
 )
 
 func main() {
@@ -48,12 +49,14 @@ func run(ctx context.Context, args []string) error {
 		return probe(ctx, args[1:])
 	}
 	flags := flag.NewFlagSet("failover", flag.ContinueOnError)
-	n := flags.Int("n", 5, "tries of each fault in a round")
+	var p plan
+	flags.IntVar(&p.tries, "n", 5, "tries of each fault in a round")
 	rounds := flags.Int("rounds", 2, "how often each system has its turn")
 	faultNames := flags.String("faults", "kill,freeze,cut", "which")
 	systemNames := flags.String("systems", "kuorum,guide,tuned", "which")
-	every := flags.Duration("every", 5*time.Millisecond, "from one read to the next; writes are half as frequent, new connections a tenth")
-	raw := flags.Bool("v", false, "print every try")
+	p.every = paceFlag(flags)
+	flags.DurationVar(&p.patience, "patience", time.Minute, "how long probes go on when a fault should be over, until all kinds are back")
+	flags.BoolVar(&p.raw, "v", false, "print every try")
 	file := flags.String("seen", "", "a file that keeps all tries, for another call to go on")
 	if err := flags.Parse(args); err != nil {
 		return err
@@ -72,13 +75,21 @@ func run(ctx context.Context, args []string) error {
 	}
 	for range *rounds {
 		for _, s := range chosen {
-			if err := s.round(ctx, faults, *n, *every, *raw, seen); err != nil {
+			if err := s.round(ctx, faults, p, seen); err != nil {
 				return err
 			}
 		}
 	}
 	seen.print(chosen, faults)
 	return nil
+}
+
+// plan is how all systems are tried.
+type plan struct {
+	tries    int
+	every    *pace
+	patience time.Duration
+	raw      bool
 }
 
 // named is what a flag lists.
@@ -100,8 +111,9 @@ func probe(ctx context.Context, args []string) error {
 	flags := flag.NewFlagSet("probe", flag.ContinueOnError)
 	kubeconfig := flags.String("kubeconfig", "", "of an administrator")
 	server := flags.String("server", "", "https://HOST:PORT")
-	every := flags.Duration("every", 5*time.Millisecond, "")
-	length := flags.Duration("for", 10*time.Second, "")
+	every := paceFlag(flags)
+	length := flags.Duration("for", 10*time.Second, "after the end of its input")
+	patience := flags.Duration("patience", 0, "after that, until all kinds are back")
 	if err := flags.Parse(args); err != nil {
 		return err
 	}
@@ -109,7 +121,11 @@ func probe(ctx context.Context, args []string) error {
 	if err != nil {
 		return err
 	}
-	traces, err := p.run(ctx, *length, func() { fmt.Println("begun") })
+	traces, err := p.run(ctx, *patience, func(ctx context.Context) {
+		fmt.Println("begun")
+		_, _ = io.Copy(io.Discard, os.Stdin) // an error is an end too
+		pause.For(ctx, *length)
+	})
 	if err != nil {
 		return err
 	}
@@ -227,8 +243,8 @@ type fault struct {
 	burst time.Duration
 	// off tells that the machine has to be switched on afterwards.
 	off bool
-	// length is how long to look on with each system, in which it must be over.
-	length func(system) time.Duration
+	// aftermath is how long after the orders something may still come of them.
+	aftermath time.Duration
 }
 
 func (f fault) title() string { return f.name }
@@ -278,20 +294,22 @@ func moves(leader string) [][]string {
 func servers() []string { return []string{"cp1", "cp2", "cp3"} }
 
 func allFaults() []fault {
+	const soon = 4 * time.Second
 	return []fault{
-		{name: "kill", text: "its power is cut", orders: once("fault", "kill", "%s"), off: true, length: func(s system) time.Duration { return max(s.slow/5, 6*time.Second) }},
-		{name: "freeze", text: "it freezes", orders: once("fault", "pause", "%s"), length: func(s system) time.Duration { return cmp.Or(s.slow, 6*time.Second) }},
-		{name: "cut", text: "its cable is cut", orders: once("fault", "cut", "%s"), length: func(s system) time.Duration { return cmp.Or(s.slow, 6*time.Second) }},
+		{name: "kill", text: "its power is cut", orders: once("fault", "kill", "%s"), off: true, aftermath: soon},
+		{name: "freeze", text: "it freezes", orders: once("fault", "pause", "%s"), aftermath: soon},
+		{name: "cut", text: "its cable is cut", orders: once("fault", "cut", "%s"), aftermath: soon},
 		// Clients reach both sides. They look on until each holder has reminded them of the address.
-		{name: "split", text: "it is parted from the other servers", orders: split("%[1]s|%[2]s,%[3]s"), length: func(s system) time.Duration { return cmp.Or(s.slow, 14*time.Second) }},
-		{name: "split-other", text: "another server is parted from the rest", orders: split("%[2]s|%[1]s,%[3]s"), length: func(s system) time.Duration { return cmp.Or(s.slow, 14*time.Second) }},
-		{name: "split-pair", text: "it is parted from one server, and both see the third", orders: split("%[1]s|%[2]s"), length: func(s system) time.Duration { return cmp.Or(s.slow, 14*time.Second) }},
-		{name: "api-kill", text: "its API server is killed", orders: once("fault", "kill", "%s/kube-apiserver"), length: func(s system) time.Duration { return cmp.Or(s.slow/2, 6*time.Second) }},
-		{name: "api-freeze", text: "its API server freezes", orders: once("fault", "pause", "%s/kube-apiserver"), length: func(s system) time.Duration { return cmp.Or(s.slow, 6*time.Second) }},
-		{name: "etcd-freeze", text: "its etcd freezes, and its API server is not ready", orders: once("fault", "pause", "%s/etcd"), length: func(s system) time.Duration { return cmp.Or(s.slow, 10*time.Second) }},
-		{name: "move", text: "etcd's lead is moved 50 times", orders: moves, length: func(system) time.Duration { return 55 * time.Second }},
-		{name: "burst", text: "another client asks too much for 8 s", burst: 8 * time.Second, length: func(system) time.Duration { return 26 * time.Second }},
+		{name: "split", text: "it is parted from the other servers", orders: split("%[1]s|%[2]s,%[3]s"), aftermath: 14 * time.Second},
+		{name: "split-other", text: "another server is parted from the rest", orders: split("%[2]s|%[1]s,%[3]s"), aftermath: 14 * time.Second},
+		{name: "split-pair", text: "it is parted from one server, and both see the third", orders: split("%[1]s|%[2]s"), aftermath: 14 * time.Second},
+		{name: "api-kill", text: "its API server is killed", orders: once("fault", "kill", "%s/kube-apiserver"), aftermath: soon},
+		{name: "api-freeze", text: "its API server freezes", orders: once("fault", "pause", "%s/kube-apiserver"), aftermath: soon},
+		{name: "api-stop", text: "its API server is told to end, and answers /readyz with 500", orders: once("fault", "stop", "%s/kube-apiserver"), aftermath: soon},
+		{name: "etcd-freeze", text: "its etcd freezes, and its API server is not ready", orders: once("fault", "pause", "%s/etcd"), aftermath: 10 * time.Second},
+		{name: "move", text: "etcd's lead is moved 50 times", orders: moves, aftermath: soon},
+		{name: "burst", text: "another client asks too much for 8 s", burst: 8 * time.Second, aftermath: 18 * time.Second},
 		// For kuorum alone: the others' balancers do not start with their machines.
-		{name: "roll", text: "it is rebooted in order, and then the two others", orders: everyServer, length: func(system) time.Duration { return 110 * time.Second }},
+		{name: "roll", text: "it is rebooted in order, and then the two others", orders: everyServer, aftermath: soon},
 	}
 }

@@ -19,6 +19,8 @@ import (
 
 	"k8s.io/client-go/rest"
 	"k8s.io/client-go/tools/clientcmd"
+
+	"kuorum/internal/pause"
 )
 
 // What a client does with an API server, each at its own rate and each without
@@ -37,7 +39,7 @@ func kinds() []string { return []string{kindNew, kindReused, kindWrite, kindWatc
 // attemptLimit ends what hangs; longer than any outage that is told apart.
 const attemptLimit = 60 * time.Second
 
-// Objects are written in turn, each again after 5 s at the usual rate. Two writes of one object that meet in an API server conflict, and
+// Objects are written in turn, each again after 2.5 s at the usual rate. Two writes of one object that meet in an API server conflict, and
 // one begins again: with fewer objects a short stall would make more work.
 const (
 	list    = "/api/v1/namespaces/default/configmaps"
@@ -65,7 +67,7 @@ type trace struct {
 type prober struct {
 	server string // https://HOST:PORT
 	tls    *tls.Config
-	every  time.Duration // new connections are ten times as rare: a handshake costs that
+	every  pace
 
 	start time.Time
 	mu    sync.Mutex
@@ -73,7 +75,7 @@ type prober struct {
 	bad   map[string]map[string]int
 }
 
-func newProber(kubeconfig, server string, every time.Duration) (*prober, error) {
+func newProber(kubeconfig, server string, every pace) (*prober, error) {
 	config, err := clientcmd.BuildConfigFromFlags("", kubeconfig)
 	if err != nil {
 		return nil, err
@@ -98,38 +100,60 @@ func (p *prober) client(keep bool) *http.Client {
 	}}
 }
 
-// run probes for that long and tells what it saw. It calls begin when it has made its objects.
-func (p *prober) run(ctx context.Context, length time.Duration, begin func()) (map[string]trace, error) {
+// run probes for as long as during takes, then until all kinds are back or patience is over, and tells what it saw.
+func (p *prober) run(ctx context.Context, patience time.Duration, during func(context.Context)) (map[string]trace, error) {
 	writer, reader := p.client(true), p.client(true)
 	if err := p.makeObjects(ctx, writer); err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, length)
+	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	p.start = time.Now()
-	begin()
 	var turn atomic.Int64
 	var all sync.WaitGroup
 	all.Go(func() {
-		p.often(ctx, kindNew, 10*p.every, func(ctx context.Context) error {
+		p.often(ctx, kindNew, p.every.connect, func(ctx context.Context) error {
 			client := p.client(false)
 			defer client.CloseIdleConnections()
 			return p.do(ctx, client, http.MethodGet, object(0)+"?resourceVersion=0", "")
 		})
 	})
 	all.Go(func() {
-		p.often(ctx, kindReused, p.every, func(ctx context.Context) error {
+		p.often(ctx, kindReused, p.every.read, func(ctx context.Context) error {
 			return p.do(ctx, reader, http.MethodGet, object(0)+"?resourceVersion=0", "")
 		})
 	})
 	all.Go(func() {
-		p.often(ctx, kindWrite, 2*p.every, func(ctx context.Context) error {
+		p.often(ctx, kindWrite, p.every.write, func(ctx context.Context) error {
 			return p.do(ctx, writer, http.MethodPatch, object(turn.Add(1)), fmt.Sprintf(`{"data":{"at":"%d"}}`, time.Now().UnixNano()))
 		})
 	})
 	all.Go(func() { p.watch(ctx, p.client(true)) })
+	during(ctx)
+	for end := time.Now().Add(patience); !p.calm() && time.Now().Before(end) && ctx.Err() == nil; {
+		pause.For(ctx, calmFor/10)
+	}
+	length := time.Since(p.start)
+	cancel()
 	all.Wait()
 	return p.traces(length), nil
+}
+
+// All kinds are back when none has had a gap of calmGap for calmFor.
+const (
+	calmFor = 2 * time.Second
+	calmGap = 500 * time.Millisecond
+)
+
+func (p *prober) calm() bool {
+	now := time.Since(p.start)
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return !slices.ContainsFunc(kinds(), func(kind string) bool {
+		recent := slices.DeleteFunc(slices.Clone(p.ok[kind]), func(at time.Duration) bool { return at < now-calmFor })
+		_, gap := longestGap(append(recent, now-calmFor), now)
+		return gap >= calmGap
+	})
 }
 
 // often starts an attempt at each tick.
@@ -231,7 +255,7 @@ func (p *prober) watch(ctx context.Context, client *http.Client) {
 		}
 		select {
 		case <-ctx.Done():
-		case <-time.After(p.every):
+		case <-time.After(p.every.read):
 		}
 	}
 }

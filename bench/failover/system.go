@@ -23,7 +23,7 @@ const labs = "/var/lib/kuorum/labs"
 const warmUp = 2 * time.Second
 
 // settle is the time between a system's recovery and the next fault.
-const settle = 5 * time.Second
+const settle = 2 * time.Second
 
 // forgiven is longer than kuorum's balancers lead no clients to a server that has failed twice (ADR 0029). One
 // that fails again before that has none, and they would notice nothing.
@@ -38,8 +38,6 @@ type system struct {
 	service, worker string
 	// peer runs the balancer of others; nil: the lab's own.
 	peer *peer
-	// slow is how long the slowest recovery takes to watch; 0: no longer than ours.
-	slow time.Duration
 	// failed is when each machine of the present lab had its last fault.
 	failed map[string]time.Time
 }
@@ -53,8 +51,8 @@ func systems() []system {
 		{name: "kuorum", spec: quick, vip: ours},
 		{name: "service", spec: quick, vip: ours, service: "10.96.0.1:443"},
 		{name: "worker", spec: quick + "  workers: 1\n", vip: ours, service: "10.96.0.1:443", worker: "w1"},
-		{name: "guide", spec: "  endpoint: {type: local}\n", vip: theirs, peer: &peer{haproxy: guideHAProxy, keepalived: guideKeepalived}, slow: time.Minute},
-		{name: "tuned", spec: quick + "  endpoint: {type: local}\n", vip: theirs, peer: &peer{haproxy: tunedHAProxy, keepalived: tunedKeepalived}, slow: 30 * time.Second},
+		{name: "guide", spec: "  endpoint: {type: local}\n", vip: theirs, peer: &peer{haproxy: guideHAProxy, keepalived: guideKeepalived}},
+		{name: "tuned", spec: quick + "  endpoint: {type: local}\n", vip: theirs, peer: &peer{haproxy: tunedHAProxy, keepalived: tunedKeepalived}},
 	}
 }
 
@@ -76,7 +74,7 @@ func (s system) on(ctx context.Context, args ...string) (string, error) {
 }
 
 // round makes the lab, has each fault n times, and removes it.
-func (s system) round(ctx context.Context, faults []fault, n int, every time.Duration, raw bool, seen results) error { //nolint:revive // the flag is the user's
+func (s system) round(ctx context.Context, faults []fault, p plan, seen results) error {
 	dir, err := os.MkdirTemp("", "failover-")
 	if err != nil {
 		return err
@@ -106,15 +104,15 @@ func (s system) round(ctx context.Context, faults []fault, n int, every time.Dur
 	}
 	s.failed = map[string]time.Time{}
 	for _, f := range faults {
-		for range n {
-			traces, err := s.try(ctx, f, config, every, raw)
+		for range p.tries {
+			traces, err := s.try(ctx, f, config, p)
 			if err != nil {
 				return fmt.Errorf("%s, %s: %w", s.name, f.text, err)
 			}
 			if err := seen.add(outcome{s.name, f.name, traces}); err != nil {
 				return err
 			}
-			if raw {
+			if p.raw {
 				line, _ := json.Marshal(traces)
 				fmt.Fprintf(os.Stderr, "%s %s %s\n", s.name, f.name, line)
 			}
@@ -124,19 +122,23 @@ func (s system) round(ctx context.Context, faults []fault, n int, every time.Dur
 }
 
 // try has one fault happen to the server that does everything.
-func (s system) try(ctx context.Context, f fault, config string, every time.Duration, raw bool) (map[string]trace, error) { //nolint:revive // the flag is the user's
+func (s system) try(ctx context.Context, f fault, config string, p plan) (map[string]trace, error) {
 	victim, err := s.gather(ctx)
 	if err != nil {
 		return nil, err
 	}
-	if !pause.For(ctx, time.Until(s.failed[victim].Add(forgiven))) {
+	if !pause.For(ctx, time.Until(s.failed[victim].Add(forgiven-warmUp))) {
 		return nil, ctx.Err()
 	}
-	probes, err := s.probes(ctx, victim, config, every, warmUp+f.length(s))
+	probes, err := s.probes(ctx, victim, config, p, f.aftermath)
 	if err != nil {
 		return nil, err
 	}
 	pipe, err := probes.StdoutPipe()
+	if err != nil {
+		return nil, err
+	}
+	ordering, err := probes.StdinPipe()
 	if err != nil {
 		return nil, err
 	}
@@ -153,17 +155,15 @@ func (s system) try(ctx context.Context, f fault, config string, every time.Dura
 	s.failed[victim] = time.Now()
 	var failed error
 	if f.burst > 0 {
-		failed = s.overload(ctx, victim, config, every/4, f.burst)
+		failed = s.overload(ctx, victim, config, plan{every: p.every.faster(4)}, f.burst)
 	} else {
 		failed = s.order(ctx, f.orders(victim), func(order []string) {
-			if raw {
+			if p.raw {
 				fmt.Fprintf(os.Stderr, "%s %s: %.1f s: %v\n", s.name, f.name, time.Since(begun).Seconds(), order)
 			}
 		})
 	}
-	if took := time.Since(begun); failed == nil && took > warmUp+f.length(s) {
-		failed = fmt.Errorf("%s took %v, longer than the probes: they have missed a part of it; try on a quieter machine, or give it more time in allFaults", f.name, took.Round(time.Second))
-	}
+	_ = ordering.Close() // Wait tells if they have ended before
 	var traces map[string]trace
 	unread := json.NewDecoder(out).Decode(&traces)
 	if err := cmp.Or(probes.Wait(), unread); err != nil {
@@ -176,7 +176,7 @@ func (s system) try(ctx context.Context, f fault, config string, every time.Dura
 }
 
 // probes is this program as a prober, in the machines' network.
-func (s system) probes(ctx context.Context, victim, config string, every, length time.Duration) (*exec.Cmd, error) {
+func (s system) probes(ctx context.Context, victim, config string, p plan, length time.Duration) (*exec.Cmd, error) {
 	self, err := os.Executable()
 	if err != nil {
 		return nil, err
@@ -186,7 +186,7 @@ func (s system) probes(ctx context.Context, victim, config string, every, length
 		return nil, err
 	}
 	cmd := exec.CommandContext(ctx, "nsenter", "-t", pid, "-n", self, "probe",
-		"-kubeconfig", config, "-server", "https://"+cmp.Or(s.service, s.vip), "-every", every.String(), "-for", length.String())
+		"-kubeconfig", config, "-server", "https://"+cmp.Or(s.service, s.vip), "-every", p.every.String(), "-for", length.String(), "-patience", p.patience.String())
 	cmd.Stderr = os.Stderr
 	return cmd, nil
 }
@@ -225,8 +225,8 @@ func (s system) vantage(ctx context.Context, victim string) (pid string, err err
 }
 
 // overload is a second prober. What it sees does not count.
-func (s system) overload(ctx context.Context, victim, config string, every, length time.Duration) error {
-	second, err := s.probes(ctx, victim, config, every, length)
+func (s system) overload(ctx context.Context, victim, config string, p plan, length time.Duration) error {
+	second, err := s.probes(ctx, victim, config, p, length)
 	if err != nil {
 		return err
 	}
