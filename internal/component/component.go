@@ -5,6 +5,7 @@
 package component
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
@@ -163,7 +164,7 @@ func (s Share) limit(c Component) Component {
 	}
 	c.Env = slices.Concat(s.environ(c), c.Env)
 	if !c.ExactTimers {
-		c.TimerSlack = lateTimers
+		c.TimerSlack = min(lateTimers, cmp.Or(c.MostSlack, lateTimers))
 	}
 	return c
 }
@@ -230,7 +231,9 @@ type Component struct {
 	// ExactTimers is for a program whose children are pods: they inherit how
 	// late its timers may be.
 	ExactTimers bool
-	TimerSlack  time.Duration // how late its timers may fire; 0 is the kernel's default of 50 us
+	// MostSlack is for a program with short timers: how late they may be on a shared computer; 0: as those of others.
+	MostSlack  time.Duration
+	TimerSlack time.Duration // how late its timers may fire; 0 is the kernel's default of 50 us
 	// Nice is negative for a program that the whole cluster waits for: it comes before those
 	// that start pods, which may be hundreds (ADR 0043).
 	Nice int

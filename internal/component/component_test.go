@@ -376,6 +376,10 @@ func TestSharesReachComponents(t *testing.T) {
 	if etcd := find(t, m, "etcd"); etcd.TimerSlack != lateTimers || !slices.Equal(etcd.Env, []string{trimmed}) {
 		t.Errorf("etcd has slack %v and is limited by %v", etcd.TimerSlack, etcd.Env)
 	}
+	m.Spec.Spec.Etcd.Heartbeat = cluster.Duration(20 * time.Millisecond)
+	if slack := find(t, m, "etcd").TimerSlack; slack != time.Millisecond {
+		t.Errorf("with short timers etcd has slack %v", slack)
+	}
 }
 
 // TestMirrors: containerd reads a directory for each registry when it pulls, so that a change is no reason to restart it.

@@ -166,6 +166,8 @@ func etcd(m Machine) Component {
 		Busy: true,
 		Heap: []string{trimmed},
 		Nice: beforeAll,
+		// Late timers fire together, and two members that stand for election together split the vote (ADR 0012).
+		MostSlack: time.Duration(settings.Heartbeat) / 20,
 	}
 }
 
