@@ -147,7 +147,8 @@ func TestRealAPI(t *testing.T) {
 				InvolvedObject struct{ Name string }
 			}
 		}
-		err := api.Get(t.Context(), "/api/v1/namespaces/default/events", &events)
+		// An API server that has just started may make one of its own, about the Service's ClusterIP.
+		err := api.Get(t.Context(), "/api/v1/namespaces/default/events?fieldSelector=reason%3DNoAddress", &events)
 		return err == nil && len(events.Items) == 1 && events.Items[0].InvolvedObject.Name == "second" && strings.Contains(events.Items[0].Message, "in use")
 	})
 	if err := api.Patch(t.Context(), services+"/first", kubeapi.MergePatch, `{"spec":{"type":"ClusterIP"}}`); err != nil {
