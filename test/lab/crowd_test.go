@@ -22,7 +22,7 @@ func TestHalfOpenConnections(t *testing.T) {
 	l.awaitReady(t)
 	holder := l.holder(t, "cp1", "cp2", "cp3")
 	defer l.sparesContainers(t)()
-	_, end := l.underWritesAt(t, virtualAPI, "half-open")
+	w, end := l.underWritesAt(t, virtualAPI, "half-open")
 	var refused error
 	stand := func() (all bool) {
 		defer l.crowd(t, virtualAPI, mute, slow)()
@@ -36,6 +36,8 @@ func TestHalfOpenConnections(t *testing.T) {
 		if resident > 256<<20 {
 			t.Error("that is too much")
 		}
+		have := w.count()
+		eventually(t, 5*time.Second, func() error { return atLeast(w, have+10) })
 		return open >= mute/2 // on a slow computer the first have been turned away by now
 	}
 	// Three servers and the crowd share two processors: the address may move for want

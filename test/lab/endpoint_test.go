@@ -170,7 +170,8 @@ func TestBalancersRestartTogether(t *testing.T) {
 		})
 	}
 	all.Wait()
-	w.goesOn(t)
+	have := w.count()
+	eventually(t, 10*time.Second, func() error { return atLeast(w, have+10) })
 	l.holder(t, "cp1", "cp2", "cp3")
 	l.awaitReady(t)
 	end()
@@ -210,6 +211,11 @@ func TestVirtualIPIsAtOnePlace(t *testing.T) {
 			holders := l.watchHolders(t, knowing...)
 			l.run(t, args...)
 			eventually(t, 5*time.Second, func() error { return l.ask(t, rest[0]) })
+			for range 10 { // the address answers again: that is settled
+				if has := l.holders(t, rest...); len(has) > 1 {
+					t.Errorf("the virtual IP is at %q", has)
+				}
+			}
 			l.awaitChange(t, "vip", change{From: holder, Why: why[how[1]]})
 			l.holder(t, knowing...)
 			holders.oneAtATime(t, knowing...)
