@@ -341,11 +341,17 @@ func (p *pool) shun(machine netip.Addr) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, m := range p.members {
-		if at, err := netip.ParseAddrPort(m.Address); err == nil && at.Addr() == machine {
+		if m.machine() == machine {
 			m.leaving = time.Now().Add(silentFor)
 			m.ask()
 		}
 	}
+}
+
+// machine is where m is; not valid where it is known by a name.
+func (m *member) machine() netip.Addr {
+	at, _ := netip.ParseAddrPort(m.Address)
+	return at.Addr()
 }
 
 // paused is member.paused for those backends.

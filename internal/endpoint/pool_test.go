@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"net/netip"
 	"slices"
 	"sync"
 	"syscall"
@@ -254,6 +255,19 @@ func TestOutlook(t *testing.T) {
 		if o := p.outlook(); o.lit != c.lit || o.reach != c.reach {
 			t.Errorf("%s: lit is %v, the reach is %v", name, o.lit, o.reach)
 		}
+	}
+}
+
+// A server that stops in order refuses connections, and its balancer still serves those that a move has left there.
+func TestOutlookOnTheDead(t *testing.T) {
+	p := fakePool(3)
+	p.members[2].away.Store(true)
+	for i, v := range []verdict{ready, refused, lost} {
+		p.members[i].Address = fmt.Sprintf("198.18.0.1%d:6444", i+1)
+		p.record(t.Context(), p.members[i], judged(v))
+	}
+	if dead := p.outlook().dead; len(dead) != 1 || dead[netip.MustParseAddr("198.18.0.13")].IsZero() {
+		t.Errorf("dead are %v", dead)
 	}
 }
 

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net"
 	"net/http"
+	"net/netip"
 	"slices"
 	"strconv"
 	"time"
@@ -88,12 +89,14 @@ type outlook struct {
 	lit   bool
 	reach reach
 	works time.Time // when one has last said that it is ready, which takes a quorum of etcd
+	// dead are the machines whose API servers have lost their clients for it, and since when they are down; mostly nil.
+	dead map[netip.Addr]time.Time
 }
 
 func (p *pool) outlook() outlook {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	o, common := outlook{reach: p.reach()}, time.Since(p.dimmed) < commonFor
+	o, common := outlook{reach: p.reach(), dead: p.deadMachines()}, time.Since(p.dimmed) < commonFor
 	for _, m := range p.members {
 		common = common && m.state != Refused
 		o.lit = o.lit || m.serves()
@@ -103,6 +106,21 @@ func (p *pool) outlook() outlook {
 	}
 	o.lit = o.lit || common && o.reach == reachAll
 	return o
+}
+
+// deadMachines needs the mutex.
+func (p *pool) deadMachines() (dead map[netip.Addr]time.Time) {
+	now := time.Now()
+	for _, m := range p.members {
+		if !p.dead(m, now) {
+			continue
+		}
+		if dead == nil {
+			dead = map[netip.Addr]time.Time{}
+		}
+		dead[m.machine()] = m.since
+	}
+	return dead
 }
 
 // Reached tells whether any API server answers its clients, by the last checks. It does not block.

@@ -224,7 +224,7 @@ func (k *keeper) watch(ln net.Listener) {
 	}
 }
 
-// follow tells the router how the balancer is. Light counts at once, darkness after a
+// follow tells the router how the balancer is, and a move in order who has died. Light counts at once, darkness after a
 // while. One that is apart from the others for so long that one of them has taken the
 // address is impaired until it has heard that: it would take it back, and end all
 // connections once more.
@@ -265,6 +265,9 @@ func (k *keeper) follow(ctx context.Context, look func() outlook) {
 		}
 		if runner := k.router(); call.due(now, o) && runner != nil {
 			runner.Remind()
+		}
+		for machine, since := range o.dead {
+			k.moves().Lost(machine, since)
 		}
 	})
 }

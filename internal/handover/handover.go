@@ -37,35 +37,6 @@ const (
 	loadLimit = 2 * time.Second
 )
 
-// Place is where the address is on this machine.
-type Place struct {
-	Link string     // to the neighbours
-	Own  netip.Addr // the machine's own address there, of IPv4
-	// Fronts are the address that moves, with the port of its connections: at most one of each family.
-	Fronts []netip.AddrPort
-}
-
-// each does something with the address of each family. One that is switched off here must not cost the other its connections.
-func (p Place) each(do func(netip.Addr) error) (err error) {
-	for _, front := range p.Fronts {
-		err = errors.Join(err, host.UnlessOff(front.Addr(), do(front.Addr())))
-	}
-	return err
-}
-
-// Former is the neighbour from which the address is to come.
-type Former struct {
-	Address netip.Addr
-	// NoIPv6 tells that it would drop packets of that family. They are not passed on, so the heir resets those clients.
-	NoIPv6 bool
-}
-
-// servedBy is p with only the fronts at which f can go on serving.
-func (p Place) servedBy(f Former) Place {
-	p.Fronts = slices.DeleteFunc(slices.Clone(p.Fronts), func(front netip.AddrPort) bool { return f.NoIPv6 && front.Addr().Is6() })
-	return p
-}
-
 // Holder puts the address on this machine, as vrrp.Holder does.
 type Holder interface {
 	Take() error
@@ -183,6 +154,16 @@ func (s *Side) Came(now time.Time, by netip.Addr) {
 		return
 	}
 	s.asked, s.came = time.Time{}, time.Time{} // long ago
+}
+
+// Lost says that a machine has been taken for dead since then. If packets are passed on to it the next Tick ends that: its
+// clients must be refused. One that was taken for dead before it asked for the move has shown that it lives. It does not block.
+func (s *Side) Lost(machine netip.Addr, since time.Time) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if machine == s.from && !s.came.IsZero() && since.After(s.asked) {
+		s.asked, s.came, s.next = time.Time{}, time.Time{}, time.Time{} // long ago
+	}
 }
 
 // Offer says that the address is about to be handed over to an heir that expects it:

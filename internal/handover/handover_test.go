@@ -259,6 +259,24 @@ func TestTakenOver(t *testing.T) {
 	}
 }
 
+func TestFormerIsLost(t *testing.T) {
+	s, _ := newSide()
+	if err := errors.Join(s.Expect(start, Former{Address: former}, nil), s.Take()); err != nil {
+		t.Fatal(err)
+	}
+	s.Came(start, former)
+	now := start.Add(time.Second)
+	s.Lost(netip.MustParseAddr("10.0.0.3"), now)
+	s.Lost(former, start.Add(-time.Second))
+	if s.Tick(now, false) {
+		t.Error("over, though it was another that was lost, or the former holder before it asked")
+	}
+	s.Lost(former, now)
+	if !s.Tick(now, false) || s.For().IsValid() {
+		t.Error("packets are passed on to the dead")
+	}
+}
+
 // TestNothingIsLeft: once the former holder has no clients, which is believed after a
 // moment, nothing is passed on.
 func TestNothingIsLeft(t *testing.T) {

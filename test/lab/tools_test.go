@@ -139,7 +139,13 @@ func TestMovesKeepConnections(t *testing.T) {
 	watch(heir)
 	watch(holder) // while the first move's packets are still passed on
 	watch(heir)
-	for _, name := range []string{holder, heir} {
+	l.awaitMovesOver(t, holder, heir)
+}
+
+// awaitMovesOver waits until these machines have nothing left of moves in order.
+func (l *lab) awaitMovesOver(t *testing.T, machines ...string) {
+	t.Helper()
+	for _, name := range machines {
 		eventually(t, 30*time.Second, func() error { // until all know that there are no connections
 			out := l.on(t, name, "nft", "list", "tables") + l.on(t, name, "ip", "route", "show", "table", "local", "dev", "lo")
 			if strings.Contains(out, "kuorum-vip") || strings.Contains(out, virtualIP) {
@@ -147,6 +153,30 @@ func TestMovesKeepConnections(t *testing.T) {
 			}
 			return nil
 		})
+	}
+}
+
+// TestFormerHolderIsLost: the clients that a move in order has left with the former holder learn it soon when that one is lost.
+func TestFormerHolderIsLost(t *testing.T) {
+	l := threeServers(t)
+	l.awaitReady(t)
+	holder := l.holder(t, "cp1", "cp2", "cp3")
+	client, heir := others(holder)[0], others(holder)[1]
+	for _, fault := range []string{"cut", "pause"} {
+		t.Run(fault, func(t *testing.T) {
+			l.awaitMovesOver(t, heir)
+			l.onceWell(t, "leader", "move", "etcd", heir) // an election would end the watch, too
+			t.Cleanup(func() { l.run(t, "fault", "heal", "--all") })
+			l.endsSilentWatch(t, client, virtualIP, func() {
+				l.onceWell(t, "leader", "move", "vip", heir)
+				if tables := l.on(t, heir, "nft", "list", "tables"); !strings.Contains(tables, "netdev kuorum-vip") {
+					t.Errorf("%s passes nothing on:\n%s", heir, tables)
+				}
+				l.fault(t, fault, holder)
+			})
+		})
+		l.awaitReady(t)
+		holder, heir, client = heir, client, holder // who is just back may not know the others' clients yet
 	}
 }
 

@@ -49,7 +49,7 @@ func TestVirtualIPv6ByMulticast(t *testing.T) {
 		}
 	})
 	t.Run("who only listens hears of a frozen holder", func(t *testing.T) {
-		l.endsSilentWatch(t, "cp2", func() {
+		l.endsSilentWatch(t, "cp2", virtualIPv6, func() {
 			pause := l.fault(t, "pause", "cp3")
 			t.Cleanup(func() { l.run(t, "fault", "heal", pause.ID) })
 		})
@@ -78,18 +78,19 @@ func (l *lab) watchAt(client, address, resource string) []string {
 	return throughVIP(l, client, "--server=https://"+net.JoinHostPort(address, "6443"), "get", "--raw", "/api/v1/"+resource+"?watch=true")
 }
 
-// endsSilentWatch wants a client of IPv6 that only listens to notice harm sooner than by its own timers, which take half a minute.
-func (l *lab) endsSilentWatch(t *testing.T, client string, harm func()) {
+// endsSilentWatch wants a client that only listens at one of the virtual IPs to notice harm sooner than by its own timers, which take half a minute.
+func (l *lab) endsSilentWatch(t *testing.T, client, address string, harm func()) (took time.Duration) {
 	t.Helper()
 	var harmed time.Time
-	err := untilSaid(t, l.watchAt(client, virtualIPv6, "namespaces"), "", "ADDED", func() {
+	err := untilSaid(t, l.watchAt(client, address, "namespaces"), "", "ADDED", func() {
 		harm()
 		harmed = time.Now()
 	})
-	if took := time.Since(harmed); took > 10*time.Second {
+	if took = time.Since(harmed); took > 10*time.Second {
 		t.Errorf("the watch has ended after %v: %v", took, err)
 	}
-	t.Logf("the watch has ended after %v", time.Since(harmed).Round(time.Millisecond))
+	t.Logf("the watch has ended after %v", took.Round(time.Millisecond))
+	return took
 }
 
 // losesIPv6 switches that off at the holder. Its clients of IPv4 keep their connections, the others are told.
@@ -98,7 +99,7 @@ func (l *lab) losesIPv6(t *testing.T) {
 	l.run(t, "leader", "move", "vip", "cp1")
 	_, end := l.underWrites(t, "four")
 	if err := untilSaid(t, l.watchAt("cp3", virtualIP, "configmaps"), "", "ADDED", func() {
-		l.endsSilentWatch(t, "cp3", func() { l.on(t, "cp1", "sysctl", "net.ipv6.conf.all.disable_ipv6=1") })
+		l.endsSilentWatch(t, "cp3", virtualIPv6, func() { l.on(t, "cp1", "sysctl", "net.ipv6.conf.all.disable_ipv6=1") })
 	}); err != nil {
 		t.Error(err)
 	}
