@@ -71,6 +71,18 @@ func (c *Client) With(change func(*tls.Config) *tls.Config) *Client {
 	return NewClient(change(c.config), c.dial)
 }
 
+// Watchful is a client for those who wait for news: its calls fail when the other machine has been out of reach for three
+// seconds. After a longer cut TCP would send the answer again only when about as much time has passed once more.
+func (c *Client) Watchful() *Client {
+	return NewClient(c.config, func(ctx context.Context, address string) (net.Conn, error) {
+		conn, err := c.dial(ctx, address)
+		if tcp, ok := conn.(*net.TCPConn); ok {
+			_ = tcp.SetKeepAliveConfig(net.KeepAliveConfig{Enable: true, Idle: time.Second, Interval: time.Second, Count: 2}) // it is of use without
+		}
+		return conn, err
+	})
+}
+
 // Report asks the agent of n for its status. It blocks for 1.5 s at most and
 // always returns a report: one with an Error when the agent does not answer, or with nothing that may be believed.
 func (c *Client) Report(ctx context.Context, n cluster.Node) cluster.NodeReport {

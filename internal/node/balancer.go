@@ -233,8 +233,9 @@ func (a *Agent) learnClients(ctx context.Context) {
 }
 
 func (a *Agent) clientLearner(balancer endpoint.Control) tickle.Learner {
+	servers := a.agents.Watchful()
 	ask := func(ctx context.Context, server netip.Addr, since uint64) (list tickle.List, err error) {
-		return list, a.agents.Call(ctx, server.String(), newsSince(clientsPath, since), nil, &list)
+		return list, servers.Call(ctx, server.String(), newsSince(clientsPath, since), nil, &list)
 	}
 	return tickle.Learner{Ask: ask, Tell: balancer.Tell, Log: a.options.Log}
 }

@@ -180,6 +180,28 @@ func TestFormerHolderIsLost(t *testing.T) {
 	}
 }
 
+// TestClientsAreKnownAfterACut: a server that is back for three seconds can reset those who have connected with the holder while it
+// was away. The cut is so long that TCP would send that news again only later.
+func TestClientsAreKnownAfterACut(t *testing.T) {
+	const away, back = 7 * time.Second, 3 * time.Second
+	l := threeServers(t)
+	l.awaitReady(t)
+	for _, what := range []string{"etcd", "vip"} {
+		l.onceWell(t, "leader", "move", what, "cp2")
+	}
+	l.awaitMovesOver(t, "cp2")
+	t.Cleanup(func() { l.run(t, "fault", "heal", "--all"); l.awaitReady(t) })
+	l.fault(t, "cut", "cp1", "--for", away.String()) // it is the first to take over
+	promised := time.After(away + back)
+	took := l.endsSilentWatch(t, "cp3", virtualIP, func() {
+		<-promised
+		l.fault(t, "pause", "cp2")
+	})
+	if took > 4*time.Second {
+		t.Error("nobody has reset it: that was the client's own keep-alive, 15 s after its last packet")
+	}
+}
+
 // untilSaid runs a command that has no end until its output has the word, and, with
 // something to do then, thirty times more.
 func untilSaid(t *testing.T, args []string, input, word string, then ...func()) error {
