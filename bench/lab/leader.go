@@ -20,6 +20,7 @@ const steady = 31 * time.Second
 func leaderLosses() []loss {
 	return []loss{
 		{name: "move", goes: "leader move PROGRAM"},
+		{name: "reboot", goes: "lab reboot NODE"},
 		{name: "crash", goes: "fault kill NODE/kube-PROGRAM"},
 		{name: "crash-loop", goes: "fault kill NODE/kube-PROGRAM"},
 		{name: "power", goes: "fault kill NODE", back: "lab start NODE"},

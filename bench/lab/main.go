@@ -18,7 +18,7 @@
 //	go run ./bench/lab outage [-n 5] [-for 60s] [-faults worker-cut,worker-freeze,server-cut,server-freeze,no-quorum]
 //	go run ./bench/lab service [-n 5] [-faults reboot,power,remove,remove-dead] [-lifecycle 'gracePeriod: 20s, toleration: 30s'] [-network 'connectTimeout: 2m']
 //	go run ./bench/lab etcd-node [-n 5] [-for 60s] [-faults power,freeze,parted,reboot]
-//	go run ./bench/lab leader [-n 5] [-faults move,crash,crash-loop,power]
+//	go run ./bench/lab leader [-n 5] [-faults move,reboot,crash,crash-loop,power]
 package main
 
 import (
