@@ -91,7 +91,7 @@ func removal(list []nftable.Table) string {
 }
 
 // Tables watches that the rules of other components are there, and keeps those that lead the
-// Services kube-dns and kubernetes to the machine's own DNS and balancer, those that keep pods off its loopback and their packets in WireGuard, and those
+// Services kube-dns and kubernetes to the machine's own DNS and balancer, those that keep pods off its loopback and its VRRP, and their packets in WireGuard, and those
 // by which Services give up an endpoint that does not answer.
 type Tables struct {
 	DNSService, DNS string // addresses
@@ -166,7 +166,7 @@ func (t Tables) own() *ruleSet {
 	if t.Balancer.IsValid() {
 		toAPI = []string{fmt.Sprintf("ip daddr %s tcp dport 443 dnat to %s", t.APIService, t.Balancer)}
 	}
-	return &ruleSet{what: "the DNS, the API, the loopback, and WireGuard if there is one", chains: append(encryptedOnly(t.Network), []baseChain{
+	return &ruleSet{what: "the DNS, the API, the loopback, VRRP, and WireGuard if there is one", chains: append(encryptedOnly(t.Network), []baseChain{
 		// These come before kube-proxy's, which refuse what is sent to a Service without endpoints.
 		{chain: chainOf(nftable.IP, "kuorum-dns", "prerouting"), hook: "type nat hook prerouting priority -150", wants: toDNS},
 		{chain: chainOf(nftable.IP, "kuorum-dns", "output"), hook: "type nat hook output priority -150", wants: toDNS},
@@ -188,7 +188,19 @@ func (t Tables) own() *ruleSet {
 			chain: chainOf(nftable.IP, "kuorum-loopback", "output"), hook: "type nat hook output priority -150",
 			wants: []string{fmt.Sprintf("ip daddr 127.0.0.1 tcp dport %d dnat to %s", t.ProxyHealth.Port(), t.ProxyHealth)},
 		},
+		noVRRP(t.Network),
 	}...)}
+}
+
+// noVRRP drops what pods say in VRRP, but to each other. It would leave in the machine's name, and that protocol has no ports:
+// conntrack would take all that its receiver advertises for answers, and the machine's own router would not hear it.
+func noVRRP(n cluster.Network) baseChain {
+	const drop = "meta l4proto 112 %[1]s saddr %[2]s %[1]s daddr != %[2]s drop"
+	rules := []string{fmt.Sprintf(drop, "ip", n.Pods)}
+	if n.DualStack() {
+		rules = append(rules, fmt.Sprintf(drop, "ip6", n.IPv6.Pods))
+	}
+	return baseChain{chain: chainOf(nftable.Inet, "kuorum-vrrp", "forward"), hook: "type filter hook forward priority filter", wants: rules}
 }
 
 // encryptedOnly drops packets for pods that would leave past WireGuard: before flanneld has made its routes, and when somebody removes them.

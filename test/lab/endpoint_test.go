@@ -4,17 +4,21 @@ package lab_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net"
+	"net/netip"
 	"slices"
 	"strings"
 	"sync"
 	"testing"
 	"time"
 
+	"golang.org/x/net/ipv4"
 	"k8s.io/client-go/rest"
 
 	"kuorum/internal/endpoint"
+	"kuorum/internal/vrrp"
 )
 
 const (
@@ -327,4 +331,49 @@ func TestClientsReturnToAnAPIServer(t *testing.T) {
 func whoAnswers(ctx context.Context, client rest.Interface) (string, error) {
 	text, err := client.Get().AbsPath("/api").Throttle(nil).Timeout(2 * time.Second).DoRaw(ctx)
 	return string(text), err
+}
+
+// TestPodsSpeakNoVRRP: an advertisement that a pod forges moves nothing, and does not leave its node. It would in the node's name,
+// and conntrack would lead to the pod, as answers, all that the other server advertises from then on.
+func TestPodsSpeakNoVRRP(t *testing.T) {
+	const vrrpProtocol = "ip4:112"
+	l := threeServers(t)
+	deployHello(t, l)
+	holder := l.holder(t, "cp1", "cp2", "cp3")
+	before := l.leads(t)["vip"]
+	node := others(holder)[0]
+	pod, neighbour := l.podNetwork(t, node), podNetwork("/proc/"+l.switchPID(t)+"/ns/net")
+	dial := func(from podNetwork, protocol, to string) net.Conn {
+		t.Helper()
+		conn, err := from.dial(t.Context(), protocol, to)
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { _ = conn.Close() })
+		return conn
+	}
+	forged := vrrp.Advertisement{VRID: 51, Priority: 254, Interval: time.Second, Addresses: []netip.Addr{netip.MustParseAddr(virtualIP)}}
+	hears := func(conn net.Conn, within time.Duration) bool {
+		_ = conn.SetReadDeadline(time.Now().Add(within))
+		_, err := conn.Read(make([]byte, 1500))
+		return err == nil
+	}
+	advertised, control := dial(neighbour, vrrpProtocol, addressOf(node)), dial(neighbour, "ip4:udp", addressOf(node))
+	for _, to := range []string{addressOf("cp1"), addressOf("cp2"), addressOf("cp3"), theirAddress} {
+		conn := dial(pod, vrrpProtocol, to)
+		data, err := forged.Marshal(netip.MustParseAddr(addressOf(node)), netip.MustParseAddr(to))
+		err = errors.Join(err, ipv4.NewConn(conn).SetTTL(255))
+		if _, unsent := conn.Write(data); err != nil || unsent != nil {
+			t.Fatal(err, unsent)
+		}
+	}
+	if _, err := dial(pod, "udp", theirAddress+":9").Write([]byte("after those")); err != nil || !hears(control, 5*time.Second) {
+		t.Fatal("nothing of the pod comes to a neighbour in its node's name:", err)
+	}
+	if hears(advertised, 100*time.Millisecond) {
+		t.Errorf("a pod speaks VRRP as %s", node)
+	}
+	if after := l.leads(t)["vip"]; after.Leader != holder || !after.Since.Equal(before.Since) {
+		t.Errorf("the virtual IP was %+v, and is %+v", before, after)
+	}
 }
