@@ -81,7 +81,7 @@ func TestControlSocket(t *testing.T) {
 			t.Errorf("%s is answered %d", body, got)
 		}
 	}
-	if got := k.others.Take(); len(got) != 2 {
+	if got := k.others.All(); len(got) != 2 {
 		t.Errorf("it knows %v of others", got)
 	}
 	post(`{"from":"198.18.0.13","clients":["192.0.2.9:9"]}`)
@@ -89,7 +89,7 @@ func TestControlSocket(t *testing.T) {
 	if err := k.replace(cfg); err != nil {
 		t.Fatal(err)
 	}
-	if got := k.others.Take(); len(got) != 0 {
+	if got := k.others.All(); len(got) != 2 {
 		t.Errorf("of one that is no peer any more it knows %v", got)
 	}
 }

@@ -69,23 +69,14 @@ func (k *keeper) react(ctx context.Context) {
 				moved = append(moved, k.closeOwn(ctx))
 			}
 		}
-		if here {
-			moved = append(moved, k.theirs(k.moves().For()))
+		if k.unpassed.Swap(false) || here {
+			moved = append(moved, &k.others)
 		}
 		// To its end, also if the address turns again: it is no less true then.
 		for _, clients := range moved {
 			sending.Go(func() { k.tickle(ctx, clients) })
 		}
 	}
-}
-
-// theirs are the clients of other machines, for a holder that passes packets on to former, if that is valid. Who is tickled
-// is forgotten; but those who are still served elsewhere are waited for, and tickled again when that is over.
-func (k *keeper) theirs(former netip.Addr) *tickle.Others {
-	if former.IsValid() {
-		return k.others.Clone()
-	}
-	return &k.others
 }
 
 // tickleOwn is for a machine of a minority. They call its clients back, and do not know of the connections
@@ -229,8 +220,14 @@ func outlast(ctx context.Context, side former, each func(func(io.Closer)) int) b
 // tick ends what time ends of moves.
 func (k *keeper) tick() {
 	if side := k.moves(); side.Tick(time.Now(), k.others.None(side.For())) {
-		k.turn()
+		k.passNoMore()
 	}
+}
+
+// passNoMore has react tell those whose packets were passed on. The address may have moved on: its holder knows nothing of this.
+func (k *keeper) passNoMore() {
+	k.unpassed.Store(true)
+	k.turn()
 }
 
 func closeQuiet(conn io.Closer) {

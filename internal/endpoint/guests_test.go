@@ -54,21 +54,19 @@ func TestFormerHolderIsBarredBeforeItLeaves(t *testing.T) {
 	}
 }
 
-// TestHeirRemembersWhomOthersServe: the address has gone from a to b, and from there to this machine. a still serves a client.
-func TestHeirRemembersWhomOthersServe(t *testing.T) {
+// TestFormerHeirTellsWhomOthersServed: the address has come from a server that still has a client, and has moved on. Then that server is lost.
+func TestFormerHeirTellsWhomOthersServed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		k := newKeeper(testVIP(), slog.New(slog.DiscardHandler))
 		k.fronts = []netip.AddrPort{netip.MustParseAddrPort("198.18.0.254:6443")}
 		out := &notes{holder: &pocket{}, sent: map[netip.AddrPort]int{}}
 		k.open = func() tickler { return out }
-		a, b, client := netip.MustParseAddr("198.18.0.12"), netip.MustParseAddr("198.18.0.13"), netip.MustParseAddrPort("192.0.2.1:40000")
-		k.others.Remember(a, []netip.AddrPort{client})
-		k.tickle(t.Context(), k.theirs(b))
-		out.expect(t, "the address has come", k.fronts[0], false, client)
-		if k.others.Remember(b, nil); k.others.None(b) {
-			t.Error("packets would be passed on no more")
-		}
-		k.tickle(t.Context(), k.theirs(netip.Addr{}))
+		client := netip.MustParseAddrPort("192.0.2.1:40000")
+		k.others.Remember(netip.MustParseAddr("198.18.0.12"), []netip.AddrPort{client})
+		go k.react(t.Context())
+		k.passNoMore()
+		<-time.After(2 * time.Second)
+		synctest.Wait()
 		out.expect(t, "nothing is passed on any more", k.fronts[0], false, client)
 	})
 }

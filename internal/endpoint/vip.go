@@ -45,6 +45,8 @@ type keeper struct {
 	open    func() tickler
 	history *ledger.File[cluster.VIPChange] // nil: nowhere
 	turns   chan vrrp.Change                // that history does not have yet
+	// unpassed: packets are passed on no more, since react looked last.
+	unpassed atomic.Bool
 	// shun has new clients led to other machines than that one; nil but in a whole balancer. It must not block.
 	shun func(machine netip.Addr)
 	// repeaters speak for the router while this process, through which all clients go, gets no processor.

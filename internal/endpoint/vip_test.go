@@ -355,7 +355,7 @@ func TestClientsWhenTheAddressTurns(t *testing.T) {
 			t.Error("the holder closes its own connections")
 		}
 
-		higher := vrrp.Advertisement{VRID: router.VRID, Priority: 255, Interval: router.Interval, Addresses: router.Addresses}
+		higher := vrrp.Advertisement{VRID: router.VRID, Priority: 255, Interval: time.Second, Addresses: router.Addresses}
 		data, err := higher.Marshal(router.Peers[0], router.Source)
 		if err != nil {
 			t.Fatal(err)
@@ -367,6 +367,9 @@ func TestClientsWhenTheAddressTurns(t *testing.T) {
 		<-time.After(2 * time.Second)
 		synctest.Wait()
 		out.expect(t, "the address has gone", k.fronts[0], false, mine)
+		<-time.After(3 * time.Second) // the first time may have been behind a cut
+		synctest.Wait()
+		out.expect(t, "the address has come again", k.fronts[0], true, theirs)
 		cancel()
 		all.Wait()
 	})

@@ -2,7 +2,6 @@ package tickle
 
 import (
 	"context"
-	"maps"
 	"net/netip"
 	"slices"
 	"sync"
@@ -54,22 +53,14 @@ func (o *Others) Keep(machines []netip.Addr) {
 	}
 }
 
-// Clone knows what o does now. What is taken from it stays in o.
-func (o *Others) Clone() *Others {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	return &Others{lists: maps.Clone(o.lists)}
-}
-
-// Take returns the clients of all machines, each once, and forgets them.
-func (o *Others) Take() []netip.AddrPort {
+// All returns the clients of all machines, each once.
+func (o *Others) All() []netip.AddrPort {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	var all []netip.AddrPort
 	for _, clients := range o.lists {
 		all = append(all, clients...)
 	}
-	o.lists = nil
 	return once(all)
 }
 
@@ -97,8 +88,8 @@ type Result struct {
 	Last   error
 }
 
-// Send has all clients of others noticed by send, which must not block, and forgets
-// them. What others learns of meanwhile counts as well, from the next round on. It
+// Send has all clients of others noticed by send, which must not block. They stay known: a machine that is
+// cut off reaches none of them. What others learns of meanwhile counts as well, from the next round on. It
 // blocks until the last round is over, 1.2 s and more where there are many, or
 // until ctx ends.
 func Send(ctx context.Context, others *Others, send func(client netip.AddrPort) error) Result {
@@ -109,7 +100,7 @@ func Send(ctx context.Context, others *Others, send func(client netip.AddrPort) 
 		if !pause.For(ctx, time.Until(start.Add(at))) {
 			return result
 		}
-		clients = once(append(clients, others.Take()...))
+		clients = once(append(clients, others.All()...))
 		clients = clients[:min(len(clients), MaxClients)]
 		result.Clients = len(clients)
 		for some := range slices.Chunk(clients, batch) {

@@ -18,11 +18,8 @@ func TestOthers(t *testing.T) {
 	o.Remember(b, []netip.AddrPort{client(3), client(4)})
 	o.Remember(c, []netip.AddrPort{client(5)})
 	o.Keep([]netip.Addr{a, b})
-	if diff := compare([]netip.AddrPort{client(2), client(3), client(4)}, o.Take()); diff != "" {
+	if diff := compare([]netip.AddrPort{client(2), client(3), client(4)}, o.All()); diff != "" {
 		t.Error(diff)
-	}
-	if left := o.Take(); len(left) != 0 {
-		t.Errorf("it remembers %v", left)
 	}
 }
 
