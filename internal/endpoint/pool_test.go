@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"net"
 	"net/netip"
 	"slices"
@@ -259,16 +260,24 @@ func TestOutlook(t *testing.T) {
 }
 
 // A server that stops in order refuses connections, and its balancer still serves those that a move has left there.
+// It may miss a ping, too.
 func TestOutlookOnTheDead(t *testing.T) {
-	p := fakePool(3)
-	p.members[2].away.Store(true)
-	for i, v := range []verdict{ready, refused, lost} {
-		p.members[i].Address = fmt.Sprintf("198.18.0.1%d:6444", i+1)
-		p.record(t.Context(), p.members[i], judged(v))
-	}
-	if dead := p.outlook().dead; len(dead) != 1 || dead[netip.MustParseAddr("198.18.0.13")].IsZero() {
-		t.Errorf("dead are %v", dead)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		p := fakePool(4)
+		p.record(t.Context(), p.members[3], judged(ready))
+		<-time.After(time.Minute)
+		p.members[1].away.Store(true)
+		for i, v := range []verdict{lost, lost, refused, ready} {
+			p.members[i].Address = fmt.Sprintf("198.18.0.%d:6444", i)
+			p.record(t.Context(), p.members[i], judged(v))
+		}
+		for _, want := range []string{"[198.18.0.1]", "[198.18.0.0 198.18.0.1]"} {
+			if dead := slices.SortedFunc(maps.Keys(p.outlook().dead), netip.Addr.Compare); fmt.Sprint(dead) != want {
+				t.Errorf("dead are %v, want %s", dead, want)
+			}
+			<-time.After(surelyDead)
+		}
+	})
 }
 
 func TestMajorityIsNotAssumed(t *testing.T) {

@@ -89,7 +89,7 @@ type outlook struct {
 	lit   bool
 	reach reach
 	works time.Time // when one has last said that it is ready, which takes a quorum of etcd
-	// dead are the machines whose API servers have lost their clients for it, and since when they are down; mostly nil.
+	// dead are the machines that are away or seem frozen, and since when their API servers are down; mostly nil.
 	dead map[netip.Addr]time.Time
 }
 
@@ -108,11 +108,15 @@ func (p *pool) outlook() outlook {
 	return o
 }
 
+// surelyDead is how long an API server must be silent whose kernel answers before its machine counts as dead: one that stops
+// in order may miss a ping, and its balancer serves on.
+const surelyDead = time.Second
+
 // deadMachines needs the mutex.
 func (p *pool) deadMachines() (dead map[netip.Addr]time.Time) {
 	now := time.Now()
 	for _, m := range p.members {
-		if !p.dead(m, now) {
+		if !p.dead(m, now) || !m.away.Load() && now.Sub(m.since) < surelyDead {
 			continue
 		}
 		if dead == nil {
