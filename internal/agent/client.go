@@ -21,6 +21,7 @@ import (
 	"time"
 
 	"kuorum/internal/cluster"
+	"kuorum/internal/host"
 )
 
 // Port is where an agent's API listens, with mutual TLS.
@@ -77,7 +78,7 @@ func (c *Client) Watchful() *Client {
 	return NewClient(c.config, func(ctx context.Context, address string) (net.Conn, error) {
 		conn, err := c.dial(ctx, address)
 		if tcp, ok := conn.(*net.TCPConn); ok {
-			_ = tcp.SetKeepAliveConfig(net.KeepAliveConfig{Enable: true, Idle: time.Second, Interval: time.Second, Count: 2}) // it is of use without
+			_ = host.EndWhenUnheard(tcp, 3*time.Second) // it is of use without
 		}
 		return conn, err
 	})

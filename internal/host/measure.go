@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"net/netip"
 	"os"
 	"path/filepath"
@@ -167,6 +168,23 @@ func LastExchange(conn Socket) (Exchange, error) {
 
 		Unacknowledged: info.Unacked > 0,
 	}, nil
+}
+
+// EndWhenUnheard has the kernel end a connection whose other machine has acknowledged nothing for that long, whether something is under
+// way or not: an idle one is probed each second (tcp(7), TCP_USER_TIMEOUT). It does not block; it fails on a connection that is closed.
+func EndWhenUnheard(conn *net.TCPConn, after time.Duration) error {
+	raw, err := conn.SyscallConn()
+	var inner error
+	if err == nil {
+		err = raw.Control(func(fd uintptr) {
+			inner = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(after.Milliseconds()))
+		})
+	}
+	probes := net.KeepAliveConfig{Enable: true, Idle: time.Second, Interval: time.Second}
+	if err := errors.Join(err, inner, conn.SetKeepAliveConfig(probes)); err != nil {
+		return fmt.Errorf("cannot have the kernel watch a connection: %w", err)
+	}
+	return nil
 }
 
 const inotifyLimit = "fs/inotify/max_user_instances"

@@ -197,6 +197,9 @@ func TestClientsAreKnownAfterACut(t *testing.T) {
 		<-promised
 		l.fault(t, "pause", "cp2")
 	})
+	if holder := l.holder(t, "cp1", "cp3"); holder != "cp1" {
+		t.Errorf("%s has taken over, which was never away", holder)
+	}
 	if took > 4*time.Second {
 		t.Error("nobody has reset it: that was the client's own keep-alive, 15 s after its last packet")
 	}
