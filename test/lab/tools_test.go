@@ -17,6 +17,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"kuorum/internal/handover"
 )
 
 // toolsPod says something all the time, and what it is told.
@@ -139,14 +141,14 @@ func TestMovesKeepConnections(t *testing.T) {
 	watch(heir)
 	watch(holder) // while the first move's packets are still passed on
 	watch(heir)
-	l.awaitMovesOver(t, holder, heir)
+	l.awaitMovesOver(t, 30*time.Second, holder, heir)
 }
 
 // awaitMovesOver waits until these machines have nothing left of moves in order.
-func (l *lab) awaitMovesOver(t *testing.T, machines ...string) {
+func (l *lab) awaitMovesOver(t *testing.T, within time.Duration, machines ...string) {
 	t.Helper()
 	for _, name := range machines {
-		eventually(t, 30*time.Second, func() error { // until all know that there are no connections
+		eventually(t, within, func() error { // until all know that there are no connections
 			out := l.on(t, name, "nft", "list", "tables") + l.on(t, name, "ip", "route", "show", "table", "local", "dev", "lo")
 			if strings.Contains(out, "kuorum-vip") || strings.Contains(out, virtualIP) {
 				return fmt.Errorf("%s still has\n%s", name, out)
@@ -164,7 +166,7 @@ func TestFormerHolderIsLost(t *testing.T) {
 	client, heir := others(holder)[0], others(holder)[1]
 	for _, fault := range []string{"cut", "pause"} {
 		t.Run(fault, func(t *testing.T) {
-			l.awaitMovesOver(t, heir)
+			l.awaitMovesOver(t, 2*handover.Window, heir, client)
 			l.onceWell(t, "leader", "move", "etcd", heir) // an election would end the watch, too
 			t.Cleanup(func() { l.run(t, "fault", "heal", "--all") })
 			l.endsSilentWatch(t, client, virtualIP, func() {
@@ -189,7 +191,7 @@ func TestClientsAreKnownAfterACut(t *testing.T) {
 	for _, what := range []string{"etcd", "vip"} {
 		l.onceWell(t, "leader", "move", what, "cp2")
 	}
-	l.awaitMovesOver(t, "cp2")
+	l.awaitMovesOver(t, 2*handover.Window, "cp2", "cp3") // a former holder would serve its own watch
 	t.Cleanup(func() { l.run(t, "fault", "heal", "--all"); l.awaitReady(t) })
 	l.fault(t, "cut", "cp1", "--for", away.String()) // it is the first to take over
 	promised := time.After(away + back)
