@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+	"golang.org/x/sys/unix"
 )
 
 // noRest fails when a measurement left anything in dir.
@@ -202,22 +203,71 @@ func TestControllers(t *testing.T) {
 	}
 }
 
-func TestLastExchange(t *testing.T) {
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
+// connected are the two ends of a connection on the loopback.
+func connected(t *testing.T) (near, far *net.TCPConn) {
+	t.Helper()
+	ln, err := net.ListenTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer func() { _ = ln.Close() }()
-	near, err := net.Dial("tcp", ln.Addr().String())
+	if near, err = net.DialTCP("tcp", nil, ln.Addr().(*net.TCPAddr)); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = near.Close() })
+	if far, err = ln.AcceptTCP(); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = far.Close() })
+	return near, far
+}
+
+// deafen has the kernel drop all that comes for conn, as if its machine were gone.
+func deafen(t *testing.T, conn *net.TCPConn) {
+	t.Helper()
+	raw, err := conn.SyscallConn()
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer func() { _ = near.Close() }()
-	far, err := ln.Accept()
-	if err != nil {
+	dropAll := unix.SockFprog{Len: 1, Filter: &unix.SockFilter{Code: unix.BPF_RET | unix.BPF_K}}
+	var refused error
+	err = raw.Control(func(fd uintptr) {
+		refused = unix.SetsockoptSockFprog(int(fd), unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, &dropAll)
+	})
+	if err := errors.Join(err, refused, conn.SetLinger(0)); err != nil {
 		t.Fatal(err)
 	}
-	defer func() { _ = far.Close() }()
+}
+
+func TestEndWhenUnheard(t *testing.T) {
+	t.Parallel()
+	silent, speaker := connected(t)
+	idle, idleEnd := connected(t)
+	asking, askingEnd := connected(t)
+	deafen(t, idleEnd)
+	deafen(t, askingEnd)
+	for _, conn := range []*net.TCPConn{silent, idle, asking} {
+		// Keep-alive alone would take ten seconds.
+		if err := errors.Join(EndWhenUnheard(conn, time.Second), conn.SetReadDeadline(time.Now().Add(8*time.Second))); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if _, err := asking.Write([]byte("?")); err != nil {
+		t.Fatal(err)
+	}
+	for name, conn := range map[string]*net.TCPConn{"is idle": idle, "has asked": asking} {
+		if _, err := conn.Read(make([]byte, 1)); !errors.Is(err, syscall.ETIMEDOUT) {
+			t.Errorf("a connection that %s and hears nothing: %v", name, err)
+		}
+	}
+	_, unsent := speaker.Write([]byte("!"))
+	if _, err := silent.Read(make([]byte, 1)); err != nil || unsent != nil {
+		t.Errorf("a connection whose other machine was only silent for as long: %v, %v", err, unsent)
+	}
+}
+
+func TestLastExchange(t *testing.T) {
+	near, far := connected(t)
 	speak := func(from, to net.Conn) {
 		if _, err := from.Write([]byte("x")); err != nil {
 			t.Fatal(err)
@@ -226,7 +276,7 @@ func TestLastExchange(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	raw, err := near.(syscall.Conn).SyscallConn()
+	raw, err := near.SyscallConn()
 	if err != nil {
 		t.Fatal(err)
 	}
