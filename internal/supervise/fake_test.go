@@ -26,6 +26,7 @@ type fakeSystem struct {
 	starts   []time.Duration // since began
 	names    []string        // base names of the started programs
 	signals  []syscall.Signal
+	groups   int // that were killed
 	last     *fakeProcess
 }
 
@@ -58,6 +59,11 @@ func (f *fakeSystem) starved(int) bool                  { return f.starving }
 func (p *fakeProcess) Exited() <-chan struct{}          { return p.exited }
 func (p *fakeProcess) ExitText() string                 { return p.text }
 func (f *fakeSystem) set(change func())                 { f.mu.Lock(); defer f.mu.Unlock(); change() }
+
+func (f *fakeSystem) killGroup(c *child) error {
+	f.set(func() { f.groups++ })
+	return c.Signal(syscall.SIGKILL)
+}
 
 func (f *fakeSystem) startTimes() (times []time.Duration) {
 	f.set(func() { times = append(times, f.starts...) })

@@ -28,13 +28,19 @@ func (s *Supervisor) watchLiveness(ctx context.Context, u *unit, c *child) {
 		}
 	}
 	s.log.Error("component hangs, ending it", "component", u.Name, "pid", c.pid, "silent", u.HangsAfter)
-	err := send(c, syscall.SIGABRT) // a program of Go writes into its log where it stands
-	if pause.For(ctx, stacksPatience) {
-		err = send(c, syscall.SIGKILL)
-	}
-	if err != nil {
+	if err := s.abort(ctx, u, c); err != nil {
 		s.log.Error("component cannot be killed", "component", u.Name, "error", err)
 	}
+}
+
+// abort first lets a program of Go write into its log where it stands. Not one that forks: it would end, and leave its children.
+func (s *Supervisor) abort(ctx context.Context, u *unit, c *child) error {
+	if !u.Forks {
+		if err := send(c, syscall.SIGABRT); !pause.For(ctx, stacksPatience) {
+			return err
+		}
+	}
+	return s.kill(c, &u.Process)
 }
 
 // silent tells whether a probe has failed by its timeout. One that ends much later says nothing of the

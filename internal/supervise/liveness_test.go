@@ -43,6 +43,24 @@ func TestWhatHangsIsStartedAnew(t *testing.T) {
 	}
 }
 
+// TestChildrenAreKilledIfTheyDoTheWork: once for a hang, once for a stop that is not heeded. Those of containerd must live on.
+func TestChildrenAreKilledIfTheyDoTheWork(t *testing.T) {
+	for forks, want := range map[bool]struct {
+		groups  int
+		signals []syscall.Signal
+	}{
+		true:  {2, []syscall.Signal{syscall.SIGKILL, syscall.SIGTERM, syscall.SIGKILL}},
+		false: {0, []syscall.Signal{syscall.SIGABRT, syscall.SIGKILL, syscall.SIGTERM, syscall.SIGKILL}},
+	} {
+		f := &fakeSystem{stubborn: true}
+		p := Process{Name: "a", Ready: scripted("ysssy"), HangsAfter: threeProbes, Forks: forks}
+		inBubble(t, f, []Process{p}, func(*testing.T, *Supervisor) { pass(time.Minute) }, mustStop)
+		if diff := cmp.Diff(want.signals, f.signals); diff != "" || f.groups != want.groups {
+			t.Errorf("forks %t: %d groups are killed, want %d; signals (-want +got):\n%s", forks, f.groups, want.groups, diff)
+		}
+	}
+}
+
 func TestWhatIsNoHang(t *testing.T) {
 	const starving = "it waits for a disk"
 	for name, p := range map[string]Process{

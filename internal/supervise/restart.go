@@ -52,7 +52,7 @@ func (s *Supervisor) Hold(ctx context.Context, name string) error {
 		return nil
 	}
 	if c.asked.Swap(true) { // by another, who may give that up
-		_, err := s.end(ctx, c, u.Name, u.StopTimeout)
+		_, err := s.end(ctx, c, &u.Process)
 		return err
 	}
 	return s.dismiss(ctx, u, c)

@@ -9,6 +9,8 @@ import (
 	"sync"
 	"syscall"
 	"time"
+
+	"kuorum/internal/host"
 )
 
 // Stop ends every process, whoever started it, in reverse order: what needs
@@ -83,38 +85,49 @@ func (s *Supervisor) endUnit(ctx context.Context, c *child, u *unit) (killed boo
 		u.Ending(limited)
 		cancel()
 	}
-	return s.end(ctx, c, u.Name, u.StopTimeout)
+	return s.end(ctx, c, &u.Process)
 }
 
-// end asks a process to end, insists after timeout, and waits until it is
+// end asks a process to end, insists after its StopTimeout, and waits until it is
 // gone; killed tells that it had to insist. When ctx is done first, the process
 // may still run.
-func (s *Supervisor) end(ctx context.Context, c *child, name string, timeout time.Duration) (killed bool, err error) {
+func (s *Supervisor) end(ctx context.Context, c *child, p *Process) (killed bool, err error) {
 	if err := ctx.Err(); err != nil {
-		return false, fmt.Errorf("cannot stop component %s: %w", name, err)
+		return false, fmt.Errorf("cannot stop component %s: %w", p.Name, err)
 	}
 	if err := send(c, syscall.SIGTERM); err != nil {
-		return false, fmt.Errorf("cannot stop component %s: %w", name, err)
+		return false, fmt.Errorf("cannot stop component %s: %w", p.Name, err)
 	}
-	timer := time.NewTimer(timeout)
+	timer := time.NewTimer(p.StopTimeout)
 	defer timer.Stop()
 	select {
 	case <-c.Exited():
 		return false, nil
 	case <-ctx.Done():
-		return false, fmt.Errorf("cannot stop component %s: process %d still runs: %w", name, c.pid, ctx.Err())
+		return false, fmt.Errorf("cannot stop component %s: process %d still runs: %w", p.Name, c.pid, ctx.Err())
 	case <-timer.C:
 	}
-	s.log.Warn("component does not heed sigterm, killing it", "component", name, "pid", c.pid, "after", timeout)
-	if err := send(c, syscall.SIGKILL); err != nil {
-		return false, fmt.Errorf("cannot kill component %s: %w", name, err)
+	s.log.Warn("component does not heed sigterm, killing it", "component", p.Name, "pid", c.pid, "after", p.StopTimeout)
+	if err := s.kill(c, p); err != nil {
+		return false, fmt.Errorf("cannot kill component %s: %w", p.Name, err)
 	}
 	select {
 	case <-c.Exited():
 		return true, nil
 	case <-ctx.Done():
-		return true, fmt.Errorf("cannot stop component %s: process %d still runs: %w", name, c.pid, ctx.Err())
+		return true, fmt.Errorf("cannot stop component %s: process %d still runs: %w", p.Name, c.pid, ctx.Err())
 	}
+}
+
+// kill sends SIGKILL to a process, and to its children if they do its work. That it has ended already is no error.
+func (s *Supervisor) kill(c *child, p *Process) error {
+	if !p.Forks {
+		return send(c, syscall.SIGKILL)
+	}
+	if err := s.system.killGroup(c); !errors.Is(err, host.ErrGone) {
+		return err
+	}
+	return nil
 }
 
 // send signals a process; that it has ended already is no error.

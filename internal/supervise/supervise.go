@@ -74,6 +74,9 @@ type Process struct {
 	HangsAfter time.Duration
 	// Live is that probe; nil means Ready, which must not be nil then.
 	Live func(context.Context) error
+	// Forks tells that children in its process group do its work. When it has to be killed they are too: one that
+	// hangs would keep what the next process needs.
+	Forks bool
 	// Ending is called before a process of the unit is asked to end, be it stopped, replaced or restarted, and
 	// gets 3 s for what that should do first. It must return soon after its context is done. May be nil.
 	Ending func(context.Context)

@@ -31,6 +31,8 @@ type system interface {
 	// find returns PID and start time of the process that was started with
 	// variable in its environment, or host.ErrGone.
 	find(variable string) (pid int, startTime uint64, err error)
+	// killGroup sends SIGKILL to the process group that c leads, or fails with host.ErrGone when c has ended.
+	killGroup(c *child) error
 	// starved is host.Starved.
 	starved(pid int) bool
 }
@@ -55,6 +57,8 @@ func (linux) adopt(pid int, startTime uint64) (*child, error) {
 }
 
 func (linux) find(variable string) (int, uint64, error) { return host.FindLeader(variable) }
+
+func (linux) killGroup(c *child) error { return host.SignalGroup(c.pid, c.startTime, syscall.SIGKILL) }
 
 func (linux) starved(pid int) bool { return host.Starved(pid) }
 
