@@ -83,8 +83,8 @@ func (a *app) faultPause() *cobra.Command {
 		Short: "Freeze a machine or a component: it is there, and does nothing",
 		Long: `Holds all processes of a machine where they are, pods too, or sends SIGSTOP to one component. Connections stay
 open and are not answered. A machine that goes off is not paused any more when it is on again. An agent
-starts a component anew that has stood still for half a minute, etcd and kube-apiserver after a minute and a half,
-HAProxy and keepalived never. To keep one still for longer, pause the agent too.`,
+starts a component anew that has stood still for half a minute, etcd and kube-apiserver after a minute and a half.
+To keep one still for longer, pause the agent too.`,
 		Example: `  kuorum fault pause cp1 --for 30s
   kuorum fault pause leader/etcd`,
 	})

@@ -220,7 +220,9 @@ type Component struct {
 	// Live is a probe that the program answers without asking anybody, where Ready is none.
 	Live func(context.Context) error
 	// HangsAfter is after what silence to such a probe it is started anew; 0: never (ADR 0072).
-	HangsAfter  time.Duration
+	HangsAfter time.Duration
+	// Forks is for a program whose work is done by its children: they are killed with it.
+	Forks       bool
 	StopTimeout time.Duration // between SIGTERM and SIGKILL
 	// Trust is what the program has read of authorities when it started, and does
 	// not read again; empty while there is one of each kind.

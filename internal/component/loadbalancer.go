@@ -15,12 +15,14 @@ import (
 func haproxy(m Machine) Component {
 	path := component("haproxy.cfg")
 	return Component{
-		Name:   "haproxy",
-		Path:   loadbalancer.HAProxyPath,
-		Args:   []string{"-W", "-S", filepath.Join(RunDir, "haproxy.sock"), "-f", path},
-		Files:  []File{balancerFile(m, loadbalancer.HAProxy, "haproxy.cfg")},
-		Reload: Reload{Signal: syscall.SIGUSR2, Check: []string{loadbalancer.HAProxyPath, "-c", "-f"}},
-		Ready:  httpReady(loadbalancer.HealthURL),
+		Name:       "haproxy",
+		Path:       loadbalancer.HAProxyPath,
+		Args:       []string{"-W", "-S", filepath.Join(RunDir, "haproxy.sock"), "-f", path},
+		Files:      []File{balancerFile(m, loadbalancer.HAProxy, "haproxy.cfg")},
+		Reload:     Reload{Signal: syscall.SIGUSR2, Check: []string{loadbalancer.HAProxyPath, "-c", "-f"}},
+		Ready:      httpReady(loadbalancer.HealthURL),
+		HangsAfter: shortSilence,
+		Forks:      true,
 		// It ends the connections that it has.
 		StopTimeout: 5 * time.Second,
 	}
@@ -37,6 +39,9 @@ func keepalived(m Machine) Component {
 		Files:       []File{balancerFile(m, loadbalancer.Keepalived, "keepalived.conf")},
 		Reload:      Reload{Signal: syscall.SIGHUP, Check: []string{loadbalancer.KeepalivedPath, "-t", "-l", "-f"}},
 		Ready:       processReady(router),
+		Live:        processWakes(router), // each second for its script, whether it has the address or not
+		HangsAfter:  shortSilence,
+		Forks:       true,
 		StopTimeout: 5 * time.Second,
 	}
 }

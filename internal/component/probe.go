@@ -19,6 +19,7 @@ import (
 
 	"kuorum/internal/cri"
 	"kuorum/internal/host"
+	"kuorum/internal/pause"
 )
 
 const (
@@ -146,15 +147,42 @@ func fileReady(path string) func(context.Context) error {
 // processReady probes that the process whose number is in the file at path is there, and not stopped. It is for a program that answers nobody.
 func processReady(path string) func(context.Context) error {
 	return func(context.Context) error {
-		text, err := os.ReadFile(path)
+		pid, err := readPID(path)
+		if err == nil && host.Stopped(pid) {
+			return fmt.Errorf("the process that %s names stands still, or has gone", path)
+		}
+		return err
+	}
+}
+
+// processWakes waits until that process has gone to sleep once more, and so has woken. It is for one with a timer: stopped, deadlocked or in an
+// endless loop it does not.
+func processWakes(path string) func(context.Context) error {
+	return func(ctx context.Context) error {
+		pid, err := readPID(path)
 		if err != nil {
 			return err
 		}
-		if pid, err := strconv.Atoi(strings.TrimSpace(string(text))); err != nil || host.Stopped(pid) {
-			return fmt.Errorf("the process that %s names stands still, or has gone", path)
+		first, err := host.Sleeps(pid)
+		for now := first; err == nil && now == first; now, err = host.Sleeps(pid) {
+			if !pause.For(ctx, 250*time.Millisecond) {
+				return fmt.Errorf("the process that %s names does not wake: %w", path, ctx.Err())
+			}
 		}
-		return nil
+		return err
 	}
+}
+
+func readPID(path string) (int, error) {
+	text, err := os.ReadFile(path)
+	if err != nil {
+		return 0, err
+	}
+	pid, err := strconv.Atoi(strings.TrimSpace(string(text)))
+	if err != nil {
+		return 0, fmt.Errorf("%s names no process: %w", path, err)
+	}
+	return pid, nil
 }
 
 // ProxySynced tells whether the kube-proxy that runs here has written its rules of a family, "IPv4" or "IPv6"; false if it does not

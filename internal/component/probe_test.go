@@ -3,11 +3,14 @@ package component
 import (
 	"context"
 	"encoding/pem"
+	"errors"
 	"net"
 	"net/http"
 	"net/http/httptest"
 	"os"
+	"os/exec"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"syscall"
 	"testing"
@@ -167,6 +170,42 @@ func TestDefragmentingIsNoHang(t *testing.T) {
 		}
 		if err := unlessDefragmenting(data, silent)(t.Context()); (err == nil) != lives {
 			t.Errorf("with %s: %v", file, err)
+		}
+	}
+}
+
+// TestProcessWakes: only a probe that lasts until its end counts as silence.
+func TestProcessWakes(t *testing.T) {
+	t.Parallel()
+	for script, hangs := range map[string]bool{"while :; do sleep 0.1; done": false, "kill -STOP $$": true, "read never": true, "while :; do :; done": true} {
+		cmd := exec.CommandContext(t.Context(), "sh", "-c", script)
+		if _, err := cmd.StdinPipe(); err != nil {
+			t.Fatal(err)
+		}
+		if err := cmd.Start(); err != nil {
+			t.Fatal(err)
+		}
+		path := filepath.Join(t.TempDir(), "pid")
+		if err := os.WriteFile(path, []byte(strconv.Itoa(cmd.Process.Pid)+"\n"), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		probe := func() (silent bool, err error) {
+			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+			defer cancel()
+			err = processWakes(path)(ctx)
+			return ctx.Err() != nil, err
+		}
+		// A shell wakes while it starts, and late on a busy machine. Twice in a row tells the one from the other.
+		for alike, end := 0, time.Now().Add(time.Minute); alike < 2; alike++ {
+			if silent, err := probe(); silent != hangs || (err != nil) != hangs {
+				if alike = -1; time.Now().After(end) {
+					t.Fatalf("%s: silent %t, with %v", script, silent, err)
+				}
+			}
+		}
+		_, _ = cmd.Process.Kill(), cmd.Wait()
+		if _, err := probe(); !errors.Is(err, os.ErrNotExist) {
+			t.Errorf("%s has ended: %v", script, err)
 		}
 	}
 }

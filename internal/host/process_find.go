@@ -32,6 +32,20 @@ func Stopped(pid int) bool {
 	return err != nil || s.state == 'T' || s.dead()
 }
 
+// Sleeps is how often the first thread of a process has given up its processor by itself. It fails for one that has gone.
+func Sleeps(pid int) (uint64, error) {
+	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
+	var count uint64
+	if err == nil {
+		_, rest, _ := strings.Cut(string(status), "\nvoluntary_ctxt_switches:")
+		_, err = fmt.Sscan(rest, &count)
+	}
+	if err != nil {
+		return 0, fmt.Errorf("cannot tell how often process %d has slept: %w", pid, err)
+	}
+	return count, nil
+}
+
 // Starved tells whether a process lacks something at this moment that another in its place would lack too: one of its
 // threads waits for a disk, or its clients have taken nearly all descriptors. It is false for one that has gone.
 func Starved(pid int) bool {

@@ -245,7 +245,7 @@ func processes(m component.Machine, components []component.Component) []supervis
 	for _, c := range components {
 		list = append(list, supervise.Process{
 			Name: c.Name, Path: c.Path, Args: c.Args, Env: c.Environ(m), After: c.After, With: c.With,
-			Ready: c.Ready, Live: c.Live, HangsAfter: c.HangsAfter, Digest: c.Digest(), StopTimeout: c.StopTimeout,
+			Ready: c.Ready, Live: c.Live, HangsAfter: c.HangsAfter, Forks: c.Forks, Digest: c.Digest(), StopTimeout: c.StopTimeout,
 			Reload: supervise.Reloading{Signal: c.Reload.Signal, Digest: c.Loaded()},
 			Log:    filepath.Join(component.LogDir, c.Name+".log"), TimerSlack: c.TimerSlack, Nice: c.Nice, Hostname: c.Hostname, Group: c.Group,
 		})

@@ -25,6 +25,7 @@ func TestHAProxyEndpoint(t *testing.T) {
 	}
 	t.Run("moves by order", l.movesAmongBalancers)
 	t.Run("but not to a keepalived that stands still", l.avoidsFrozenKeepalived)
+	t.Run("workers that hang are replaced", l.replacesHangingWorkers)
 	for _, what := range []string{"vip/haproxy", "vip/keepalived", "vip"} {
 		t.Run("loses "+what, func(t *testing.T) { l.losesBalancer(t, what) })
 	}
@@ -117,6 +118,34 @@ func (l *lab) avoidsFrozenKeepalived(t *testing.T) {
 		}
 		return nil
 	})
+}
+
+// replacesHangingWorkers: their parents are well and notice nothing. Meanwhile both machines have the address, and one answers nobody.
+func (l *lab) replacesHangingWorkers(t *testing.T) {
+	holder := l.holder(t, balancers()...)
+	standby := otherBalancer(holder)
+	spared, parents := fmt.Sprint(l.pids(t, standby)), l.pids(t, holder)
+	workers := strings.Fields(l.on(t, holder, "pgrep", "-P", fmt.Sprintf("%d,%d", parents["haproxy"], parents["keepalived"])))
+	l.on(t, holder, append([]string{"kill", "-STOP"}, workers...)...)
+	defer l.tryOn(t, holder, append([]string{"kill", "-CONT"}, workers...)...) // if the test fails
+	l.holder(t, standby)
+	patiently(t, time.Minute, func() error {
+		if left := l.tryOn(t, holder, "ps", "-o", "stat=,comm=", "-p", strings.Join(workers, ",")).out; left != "" {
+			return fmt.Errorf("these hang on:\n%s", left)
+		}
+		return nil
+	})
+	l.awaitReady(t)
+	if now := l.holder(t, balancers()...); now != standby {
+		t.Errorf("%s had taken the address, and it is at %s", standby, now)
+	}
+	if err := l.ask(t, "cp1"); err != nil {
+		t.Error(err)
+	}
+	if now := fmt.Sprint(l.pids(t, standby)); now != spared {
+		t.Errorf("on %s, which was well, %s became %s", standby, spared, now)
+	}
+	l.calm(t)
 }
 
 // losesBalancer takes a program, or all, from the balancer that has the address.
