@@ -73,6 +73,7 @@ func TestDualStack(t *testing.T) {
 	l.kubectl(t, "expose", "deployment", "hello", "--name=six", "--port=8080", `--overrides={"spec":{"ipFamilies":["IPv6"]}}`)
 	expect(near, "http://six:8080", "hello from pod") // DNS has an AAAA record, and no other
 
+	t.Run("pods speak no VRRP", l.podsSpeakNoVRRPv6)
 	t.Run("load balancers", l.balancesBothFamilies)
 	t.Run("links of pods", l.podLinksComeBack)
 	t.Run("hostPorts", l.hostPortsComeBack)

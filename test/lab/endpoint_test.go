@@ -343,31 +343,17 @@ func TestPodsSpeakNoVRRP(t *testing.T) {
 	before := l.leads(t)["vip"]
 	node := others(holder)[0]
 	pod, neighbour := l.podNetwork(t, node), podNetwork("/proc/"+l.switchPID(t)+"/ns/net")
-	dial := func(from podNetwork, protocol, to string) net.Conn {
-		t.Helper()
-		conn, err := from.dial(t.Context(), protocol, to)
-		if err != nil {
-			t.Fatal(err)
-		}
-		t.Cleanup(func() { _ = conn.Close() })
-		return conn
-	}
 	forged := vrrp.Advertisement{VRID: 51, Priority: 254, Interval: time.Second, Addresses: []netip.Addr{netip.MustParseAddr(virtualIP)}}
-	hears := func(conn net.Conn, within time.Duration) bool {
-		_ = conn.SetReadDeadline(time.Now().Add(within))
-		_, err := conn.Read(make([]byte, 1500))
-		return err == nil
-	}
-	advertised, control := dial(neighbour, vrrpProtocol, addressOf(node)), dial(neighbour, "ip4:udp", addressOf(node))
+	advertised, control := neighbour.mustDial(t, vrrpProtocol, addressOf(node)), neighbour.mustDial(t, "ip4:udp", addressOf(node))
 	for _, to := range []string{addressOf("cp1"), addressOf("cp2"), addressOf("cp3"), theirAddress} {
-		conn := dial(pod, vrrpProtocol, to)
+		conn := pod.mustDial(t, vrrpProtocol, to)
 		data, err := forged.Marshal(netip.MustParseAddr(addressOf(node)), netip.MustParseAddr(to))
 		err = errors.Join(err, ipv4.NewConn(conn).SetTTL(255))
 		if _, unsent := conn.Write(data); err != nil || unsent != nil {
 			t.Fatal(err, unsent)
 		}
 	}
-	if _, err := dial(pod, "udp", theirAddress+":9").Write([]byte("after those")); err != nil || !hears(control, 5*time.Second) {
+	if _, err := pod.mustDial(t, "udp", theirAddress+":9").Write([]byte("after those")); err != nil || !hears(control, 5*time.Second) {
 		t.Fatal("nothing of the pod comes to a neighbour in its node's name:", err)
 	}
 	if hears(advertised, 100*time.Millisecond) {
@@ -376,4 +362,37 @@ func TestPodsSpeakNoVRRP(t *testing.T) {
 	if after := l.leads(t)["vip"]; after.Leader != holder || !after.Since.Equal(before.Since) {
 		t.Errorf("the virtual IP was %+v, and is %+v", before, after)
 	}
+}
+
+// podsSpeakNoVRRPv6 is TestPodsSpeakNoVRRP for the other family. The rule does not read what they say.
+func (l *lab) podsSpeakNoVRRPv6(t *testing.T) {
+	const node, theirs = "2001:2::c612:b", "2001:2::c612:1"
+	pod, neighbour := l.podNetwork(t, "cp1"), podNetwork("/proc/"+l.switchPID(t)+"/ns/net")
+	advertised, control := neighbour.mustDial(t, "ip6:112", node), neighbour.mustDial(t, "ip6:udp", node)
+	if _, err := pod.mustDial(t, "ip6:112", theirs).Write([]byte("forged")); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := pod.mustDial(t, "udp", net.JoinHostPort(theirs, "9")).Write([]byte("after that")); err != nil || !hears(control, 5*time.Second) {
+		t.Fatal("nothing of the pod comes to a neighbour in its node's name:", err)
+	}
+	if hears(advertised, 100*time.Millisecond) {
+		t.Error("a pod speaks VRRP as cp1")
+	}
+}
+
+// mustDial is for a connection that lasts as long as the test.
+func (n podNetwork) mustDial(t *testing.T, kind, address string) net.Conn {
+	t.Helper()
+	conn, err := n.dial(t.Context(), kind, address)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = conn.Close() })
+	return conn
+}
+
+func hears(conn net.Conn, within time.Duration) bool {
+	_ = conn.SetReadDeadline(time.Now().Add(within))
+	_, err := conn.Read(make([]byte, 1500))
+	return err == nil
 }
