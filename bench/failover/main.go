@@ -4,7 +4,9 @@
 // scheduler lead. Probes of each kind start every 5 ms, from the machines' own network;
 // where that takes all processors, -every 5ms,10ms,50ms takes half as much.
 //
-//	go run ./bench/failover [-n 5] [-rounds 2] [-faults kill,freeze,cut,split,split-other,split-pair,api-kill,api-freeze,api-stop,etcd-freeze,move,roll,burst] [-systems kuorum,guide,tuned,service,worker] [-seen FILE]
+//	go run ./bench/failover [-n 5] [-rounds 2] [-faults none,kill,freeze,cut,split,split-other,split-pair,api-kill,api-freeze,api-stop,etcd-freeze,move,roll,burst] [-systems kuorum,guide,tuned,service,worker] [-seen FILE]
+//
+// The fault "none" is the control: what stalls there is the host's doing, or the probes'.
 //
 // Fifty tries take hours. With -seen each is kept in FILE as it ends, and the table is of all
 // that the file has: those of earlier calls count, whatever their flags were.
@@ -296,6 +298,7 @@ func servers() []string { return []string{"cp1", "cp2", "cp3"} }
 func allFaults() []fault {
 	const soon = 4 * time.Second
 	return []fault{
+		{name: "none", text: "nothing happens", orders: func(string) [][]string { return nil }, aftermath: soon},
 		{name: "kill", text: "its power is cut", orders: once("fault", "kill", "%s"), off: true, aftermath: soon},
 		{name: "freeze", text: "it freezes", orders: once("fault", "pause", "%s"), aftermath: soon},
 		{name: "cut", text: "its cable is cut", orders: once("fault", "cut", "%s"), aftermath: soon},

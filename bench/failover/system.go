@@ -127,7 +127,7 @@ func (s system) try(ctx context.Context, f fault, config string, p plan) (map[st
 	if err != nil {
 		return nil, err
 	}
-	if !pause.For(ctx, time.Until(s.failed[victim].Add(forgiven-warmUp))) {
+	if s.peer == nil && !pause.For(ctx, time.Until(s.failed[victim].Add(forgiven-warmUp))) {
 		return nil, ctx.Err()
 	}
 	probes, err := s.probes(ctx, victim, config, p, f.aftermath)
