@@ -25,6 +25,7 @@ const (
 type Keeper struct {
 	cache     string
 	addresses string // the directory of host-local
+	attaching string // the file that has a pod's ID while its link is being made
 	log       *slog.Logger
 	// These four are the kernel, as package host has it.
 	destinations func() ([]netip.Prefix, error)
@@ -39,10 +40,11 @@ type Keeper struct {
 	failed   string         // as it was logged
 }
 
-// New is the Keeper that calls the CNI plugins in one directory, and reads the records of host-local in another. It touches nothing.
-func New(plugins, addresses string, log *slog.Logger) *Keeper {
+// New is the Keeper that calls the CNI plugins in one directory, and reads the records of host-local in another. In the file attaching, which a
+// boot must remove, it tells the next Keeper of a link that is not finished. New touches nothing.
+func New(plugins, addresses, attaching string, log *slog.Logger) *Keeper {
 	return &Keeper{
-		cache: cache, addresses: addresses, log: log,
+		cache: cache, addresses: addresses, attaching: attaching, log: log,
 		destinations: host.Destinations, route: host.RouteByLink, addVeth: host.AddVeth, removeLinks: host.RemoveLinks,
 		owners: owners, call: pluginDir(plugins).call, restored: map[string]pod{},
 	}

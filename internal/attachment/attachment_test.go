@@ -10,6 +10,7 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"strings"
 	"sync"
@@ -87,10 +88,15 @@ func (m *machine) owners(f nftable.Family) ([]string, error) {
 	return slices.Clone(m.rules), nil
 }
 
+// errKilled is no failure of a plugin: the Keeper that calls one ends there and then.
+var errKilled = errors.New("killed")
+
 func (m *machine) call(_ context.Context, plugin, command string, p pod) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	switch {
+	case errors.Is(m.broken, errKilled):
+		runtime.Goexit()
 	case m.broken != nil:
 		return m.broken
 	case plugin != portmap:
@@ -155,14 +161,18 @@ func onMachine(t *testing.T, do func(*machine)) {
 		m := &machine{t: t, dir: t.TempDir(), rules: []string{"a", "b"}, links: map[string]host.Veth{}}
 		m.cache("a", m.dir, web, four)
 		m.cache("b", m.dir, web, four)
-		k := New("", "", slog.New(slog.NewTextHandler(&m.log, nil)))
-		k.cache, k.owners, k.call = filepath.Join(m.dir, "*"), m.owners, m.call
-		k.destinations = func() ([]netip.Prefix, error) { return nil, nil }
-		k.addresses, k.route, k.addVeth, k.removeLinks = m.dir, m.route, m.addVeth, m.removeLinks
-		go k.Run(t.Context())
+		m.startKeeper()
 		m.after(0)
 		do(m)
 	})
+}
+
+func (m *machine) startKeeper() {
+	k := New("", m.dir, filepath.Join(m.dir, "run", "attaching"), slog.New(slog.NewTextHandler(&m.log, nil)))
+	k.cache, k.owners, k.call = filepath.Join(m.dir, "*"), m.owners, m.call
+	k.destinations = func() ([]netip.Prefix, error) { return nil, nil }
+	k.route, k.addVeth, k.removeLinks = m.route, m.addVeth, m.removeLinks
+	go k.Run(m.t.Context())
 }
 
 func TestLostRulesComeBack(t *testing.T) {
@@ -237,7 +247,7 @@ func TestLostRoutesComeBack(t *testing.T) {
 		return pod{ID: id, Result: fmt.Appendf(nil, `{"interfaces":[{"name":%q},{"name":"eth0","sandbox":"/run/netns/x"}],"ips":[%s]}`, link, strings.Join(addresses, ","))}
 	}
 	var made []string
-	k := New("", "", slog.New(slog.DiscardHandler))
+	k := New("", "", filepath.Join(t.TempDir(), "attaching"), slog.New(slog.DiscardHandler))
 	k.destinations = func() ([]netip.Prefix, error) {
 		return []netip.Prefix{netip.MustParsePrefix("10.244.0.0/24"), netip.MustParsePrefix("10.244.0.2/32")}, nil
 	}
@@ -286,5 +296,20 @@ func TestNoLinkWithoutItsLimits(t *testing.T) {
 		m.after(lookEvery+ending, "link limited", "remove limited")
 		m.set(nil, "a", "b")
 		m.after(time.Minute, "link limited", "bandwidth DEL limited", "bandwidth ADD limited")
+	})
+}
+
+// TestUnfinishedLinkIsMadeAnew: to the next agent it looks like one that only lacks its route. Whole ones are left alone.
+func TestUnfinishedLinkIsMadeAnew(t *testing.T) {
+	onMachine(t, func(m *machine) {
+		m.attach("a plain one", "10.244.0.3", "")
+		m.attach("limited", "10.244.0.2", `"bandwidth":{"IngressRate":1000000}`)
+		m.set(errKilled, "a", "b")
+		m.after(time.Minute, "link a plain one", "link limited")
+		m.set(nil, "a", "b")
+		m.startKeeper()
+		m.after(time.Minute, "remove limited", "link limited", "bandwidth DEL limited", "bandwidth ADD limited")
+		m.startKeeper()
+		m.after(time.Minute)
 	})
 }

@@ -59,6 +59,9 @@ func (k *Keeper) keepLinks(ctx context.Context, pods []pod) error {
 	if len(pods) == 0 {
 		return nil
 	}
+	if err := k.removeUnfinished(pods); err != nil {
+		return err
+	}
 	routed, err := k.destinations()
 	if err != nil {
 		return err
@@ -112,23 +115,44 @@ func (p pod) holdsAddresses(dir string) bool {
 	})
 }
 
-// attach gives a pod its link again, with what the later plugins have done to that. Without its limits it does not get it: the
-// next look tries again. portmap finds the link by the routes.
+// attach gives a pod its link again, with what the later plugins have done to that. portmap finds the link by the routes.
 func (k *Keeper) attach(ctx context.Context, p pod) error {
-	v, err := p.veth()
+	_ = host.WriteFile(k.attaching, []byte(p.ID), 0o600) // a machine without room for that repairs all the same
+	err := k.makeLink(ctx, p)
+	_ = os.Remove(k.attaching) // if it stays, the link is made once more
 	if err != nil {
 		return err
-	}
-	if err := k.addVeth(v); err != nil {
-		return err
-	}
-	if p.Capabilities.Bandwidth != nil {
-		if err := k.repeat(ctx, bandwidth, p); err != nil {
-			return errors.Join(err, k.removeLinks(v.Name))
-		}
 	}
 	if _, err := k.keepRoutes(p.result(), nil); err != nil || !p.hasPorts() {
 		return err
 	}
 	return k.restore(ctx, p)
+}
+
+// makeLink leaves none without its limits: the next look tries again.
+func (k *Keeper) makeLink(ctx context.Context, p pod) error {
+	v, err := p.veth()
+	if err != nil {
+		return err
+	}
+	if err := k.addVeth(v); err != nil || p.Capabilities.Bandwidth == nil {
+		return err
+	}
+	if err := k.repeat(ctx, bandwidth, p); err != nil {
+		return errors.Join(err, k.removeLinks(v.Name))
+	}
+	return nil
+}
+
+// removeUnfinished removes the link that a Keeper was making as it was killed. That may lack addresses or limits, and would look whole.
+func (k *Keeper) removeUnfinished(pods []pod) error {
+	id, _ := os.ReadFile(k.attaching) // as a rule there is none
+	i := slices.IndexFunc(pods, func(p pod) bool { return p.ID == string(id) && p.result().link() != "" })
+	if len(id) == 0 || i < 0 {
+		return nil
+	}
+	if err := k.removeLinks(pods[i].result().link()); err != nil {
+		return fmt.Errorf("cannot remove the unfinished link of the sandbox %s: %w", id, err)
+	}
+	return os.Remove(k.attaching)
 }
