@@ -365,3 +365,25 @@ func TestRestartNeedsNoRoom(t *testing.T) {
 		t.Errorf("the next supervisor has process %d, want %d", pid, second)
 	}
 }
+
+// TestRecordTellsOfChildren: a supervisor that does not know a component has nothing else to go by.
+func TestRecordTellsOfChildren(t *testing.T) {
+	st := newSite(t)
+	s, leave := running(t, st.dir, []Process{{
+		Name: "a", Path: "/bin/sh", Args: []string{"-c", `trap '' TERM; /bin/sleep 120 & echo $! >"$0"; wait`, st.journal},
+		Forks: true, StopTimeout: time.Millisecond,
+	}})
+	var worker int
+	eventually(t, "it has a child", func() bool {
+		worker, _ = strconv.Atoi(strings.Join(journalLines(st.journal), ""))
+		return worker != 0
+	})
+	waitReady(t, s)
+	leave()
+	next, err := New(st.dir, slog.New(slog.DiscardHandler), nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	mustStop(t, next)
+	eventually(t, "its child has ended too", func() bool { return !alive(worker) })
+}

@@ -41,12 +41,13 @@ type record struct {
 	PID         int           `json:"pid,omitempty"`
 	StartTime   uint64        `json:"startTime,omitempty"`
 	StopTimeout time.Duration `json:"stopTimeoutNanoseconds"`
+	Forks       bool          `json:"forks,omitempty"`
 }
 
 func (s *Supervisor) newRecord(u *unit) record {
 	return record{
 		Name: u.Name, Path: u.Path, Digest: u.Digest, Loaded: s.wanted(u), Boot: s.boot,
-		Launch: rand.Text(), StopTimeout: u.StopTimeout,
+		Launch: rand.Text(), StopTimeout: u.StopTimeout, Forks: u.Forks,
 	}
 }
 
@@ -236,7 +237,7 @@ func (s *Supervisor) complete(r record) (*child, error) {
 // retire ends a process that an earlier supervisor kept and this one does not know.
 func (s *Supervisor) retire(ctx context.Context, r record, c *child) error {
 	s.log.Info("component is not declared any more, stopping it", "component", r.Name, "pid", c.pid)
-	if _, err := s.end(ctx, c, &Process{Name: r.Name, StopTimeout: r.StopTimeout}); err != nil {
+	if _, err := s.end(ctx, c, &Process{Name: r.Name, StopTimeout: r.StopTimeout, Forks: r.Forks}); err != nil {
 		return err
 	}
 	return s.removeRecord(r.Name)

@@ -18,8 +18,9 @@
 //   - A process is known by boot, PID and start time and held by a pidfd, so
 //     that a number given to another process is never adopted or signalled.
 //
-// Only the process itself is signalled, never its group or its descendants:
-// containers live on when their runtime is restarted.
+// Only the process itself is signalled, not its group or its descendants:
+// containers live on when their runtime is restarted. The one exception is the
+// SIGKILL of a process that Forks.
 package supervise
 
 import (
