@@ -196,11 +196,18 @@ func TestProcessWakes(t *testing.T) {
 			return ctx.Err() != nil, err
 		}
 		// A shell wakes while it starts, and late on a busy machine. Twice in a row tells the one from the other.
-		for alike, end := 0, time.Now().Add(time.Minute); alike < 2; alike++ {
-			if silent, err := probe(); silent != hangs || (err != nil) != hangs {
-				if alike = -1; time.Now().After(end) {
-					t.Fatalf("%s: silent %t, with %v", script, silent, err)
-				}
+		right := func() bool {
+			silent, err := probe()
+			return silent == hangs && (err != nil) == hangs
+		}
+		for inARow, end := 0, time.Now().Add(time.Minute); inARow < 2; {
+			switch {
+			case right():
+				inARow++
+			case time.Now().After(end):
+				t.Fatalf("%s: it hangs: %t, and the probe says otherwise", script, hangs)
+			default:
+				inARow = 0
 			}
 		}
 		_, _ = cmd.Process.Kill(), cmd.Wait()

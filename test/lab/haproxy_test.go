@@ -129,9 +129,11 @@ func (l *lab) replacesHangingWorkers(t *testing.T) {
 	l.on(t, holder, append([]string{"kill", "-STOP"}, workers...)...)
 	defer l.tryOn(t, holder, append([]string{"kill", "-CONT"}, workers...)...) // if the test fails
 	l.holder(t, standby)
+	l.holder(t, holder)
 	patiently(t, time.Minute, func() error {
-		if left := l.tryOn(t, holder, "ps", "-o", "stat=,comm=", "-p", strings.Join(workers, ",")).out; left != "" {
-			return fmt.Errorf("these hang on:\n%s", left)
+		all := strings.Fields(l.on(t, holder, "ps", "-e", "-o", "pid="))
+		if i := slices.IndexFunc(workers, func(pid string) bool { return slices.Contains(all, pid) }); i >= 0 {
+			return fmt.Errorf("process %s hangs on", workers[i])
 		}
 		return nil
 	})
