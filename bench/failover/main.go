@@ -6,7 +6,7 @@
 //
 //	go run ./bench/failover [-n 5] [-rounds 2] [-faults none,kill,freeze,cut,split,split-other,split-pair,api-kill,api-freeze,api-stop,etcd-freeze,move,roll,burst] [-systems kuorum,guide,tuned,service,worker] [-seen FILE]
 //
-// The fault "none" is the control: what stalls there is the host's doing, or the probes'.
+// The fault "none" is the control: the same load after the same moves of leaders, and nothing else.
 //
 // Fifty tries take hours. With -seen each is kept in FILE as it ends, and the table is of all
 // that the file has: those of earlier calls count, whatever their flags were.
