@@ -127,7 +127,7 @@ func (s *session) get(ctx context.Context, path string) (*http.Response, error) 
 // probe asks one backend whether it is ready. Each check begins with an HTTP/2 PING (RFC 9113, 6.7),
 // which a frozen backend does not answer and which costs an API server nearly
 // nothing: a request passes all of its filters. One that said it is ready is
-// asked that again after ReadyInterval only.
+// asked that again after ReadyInterval only, or after a GOAWAY: one that stops answers pings for a second more.
 type probe struct {
 	*session
 	// pace is shared by all probes of a pool.
@@ -194,7 +194,7 @@ func (p *probe) judge(ctx context.Context) (verdict, error) {
 		case err != nil:
 			// Servers may end an idle connection at any time: ask on a new one.
 			p.close()
-		case time.Since(p.ready) < time.Duration(p.cfg.ReadyInterval):
+		case time.Since(p.ready) < time.Duration(p.cfg.ReadyInterval) && p.conn.CanTakeNewRequest():
 			return ready, nil
 		}
 	}

@@ -175,6 +175,24 @@ func TestProbeSurvivesTheEndOfItsConnection(t *testing.T) {
 	}
 }
 
+// TestProbeHeedsGoaway: a server that stops answers pings for a second more.
+func TestProbeHeedsGoaway(t *testing.T) {
+	a := newAuthority(t)
+	s := newAPIServer(t, a, "s1")
+	cfg := testConfig(a, s).withDefaults()
+	cfg.ReadyInterval = cluster.Duration(time.Hour)
+	p := lone(cfg, s)
+	defer p.close()
+	if r := p.check(t.Context()); r.verdict != ready {
+		t.Fatalf("verdict is %+v", r)
+	}
+	go func() { _ = s.current().Shutdown(t.Context()) }()
+	eventually(t, "it is told to go", func() bool { return !p.conn.CanTakeNewRequest() })
+	if r := p.check(t.Context()); r.verdict != refused {
+		t.Errorf("verdict on a server that stops is %+v", r)
+	}
+}
+
 // The whole question is asked once in ReadyInterval; in between a server only
 // has to answer, and one that does not is asked the whole question next.
 func TestProbeAsksForReadinessOnceInAWhile(t *testing.T) {
