@@ -30,7 +30,7 @@ type apiServer struct {
 	checks     atomic.Int64
 	accepted   atomic.Int64
 	slow       atomic.Int64  // requests of /slow begun
-	release    chan struct{} // closed: /slow answers
+	release    chan struct{} // closed: /slow answers, with its name and the query
 
 	mu     sync.Mutex
 	server *http.Server
@@ -85,7 +85,7 @@ func (s *apiServer) start() {
 		s.slow.Add(1)
 		select {
 		case <-s.release:
-			_, _ = io.WriteString(w, s.name)
+			_, _ = io.WriteString(w, s.name+r.URL.RawQuery)
 		case <-r.Context().Done():
 		}
 	})

@@ -71,6 +71,7 @@ type link struct {
 	once    sync.Once
 	release func()
 	latest  *atomic.Pointer[link] // its backend's
+	hearing parting.Hearing       // under the pool's mutex
 }
 
 func (l *link) Asks() (hold <-chan struct{}) {
@@ -83,15 +84,21 @@ func (l *link) Close() error {
 	return l.wire.Close()
 }
 
+// untold is parting.Hearing.Untold of l, whose backend has not listened for gone.
+func (l *link) untold(gone time.Duration) bool {
+	last, err := host.LastExchange(l)
+	return err == nil && l.hearing.Untold(gone, time.Since(l.began), parting.Tally{Words: l.words.Load(), Bytes: last.BytesReceived})
+}
+
 // talk is what is known of what goes on between a client and a backend. Only the two
 // of them know the requests that are under way; but as a rule there are none when the
 // backend was the last to say something, some time ago.
 type talk struct {
 	began           time.Time
-	asked, answered atomic.Int64 // when somebody last said something, in ns after began; zero: never
-	words           atomic.Int64 // how often the client has
-	unread          atomic.Bool  // a part of an answer waits here for the client
-	gate            *lull.Gate   // that the client's words pass
+	asked, answered atomic.Int64  // when somebody last said something, in ns after began; zero: never
+	words           atomic.Uint64 // how often the client has
+	unread          atomic.Bool   // a part of an answer waits here for the client
+	gate            *lull.Gate    // that the client's words pass
 }
 
 func (t *talk) Asks() (hold <-chan struct{}) {
@@ -116,7 +123,7 @@ func (t *talk) silence() (s parting.Silence, known bool) {
 		return s, false
 	}
 	now := time.Since(t.began)
-	s.Pace = now / time.Duration(max(1, t.words.Load()))
+	s.Pace = now / time.Duration(max(1, t.words.Load())) //nolint:gosec // nobody says so much
 	s.Client, s.Server = now-time.Duration(t.asked.Load()), now-time.Duration(last)
 	return s, true
 }

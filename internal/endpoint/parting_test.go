@@ -2,8 +2,12 @@ package endpoint
 
 import (
 	"context"
+	"crypto/tls"
+	"io"
+	"net/http"
 	"net/netip"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -11,6 +15,7 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+	"golang.org/x/sync/errgroup"
 
 	"kuorum/internal/parting"
 	"kuorum/internal/pause"
@@ -258,5 +263,44 @@ func TestPartsByOrder(t *testing.T) {
 	client.awaitClose()
 	if got := count(b.connectMany(4)); got["s1"] != 0 {
 		t.Errorf("new connections are %v", got)
+	}
+}
+
+// TestBacklogIsAnswered: a client of HTTP/2 that has had its GOAWAY still speaks while its answers come, to confirm them.
+func TestBacklogIsAnswered(t *testing.T) {
+	const backlog = 100
+	b, servers := three(t, nil)
+	transport := &http.Transport{TLSClientConfig: &tls.Config{RootCAs: b.roots, ServerName: "kubernetes"}, ForceAttemptHTTP2: true}
+	defer transport.CloseIdleConnections()
+	get := func(path string) (string, error) {
+		answer, err := (&http.Client{Transport: transport, Timeout: time.Minute}).Get("https://" + b.front + path)
+		if err != nil {
+			return "", err
+		}
+		defer answer.Body.Close()
+		text, err := io.ReadAll(answer.Body)
+		return string(text), err
+	}
+	name, err := get("/name")
+	if err != nil {
+		t.Fatal(err)
+	}
+	stopping := servers[slices.IndexFunc(servers, func(s *apiServer) bool { return s.name == name })]
+	var asking errgroup.Group
+	for range backlog {
+		asking.Go(func() error { _, err := get("/slow?" + strings.Repeat("x", 1000)); return err })
+	}
+	eventually(t, "the server works on all", func() bool { return stopping.slow.Load() == backlog })
+	asking.Go(func() error { return stopping.current().Shutdown(t.Context()) })
+	for range backlog {
+		select {
+		case stopping.release <- struct{}{}:
+			pause.For(t.Context(), 10*time.Millisecond)
+		default: // it has been cut off
+		}
+	}
+	close(stopping.release)
+	if err := asking.Wait(); err != nil {
+		t.Error(err)
 	}
 }

@@ -28,7 +28,7 @@ const (
 	// Refused means that nothing listens, but the machine is alive. Either the
 	// process died, then its kernel has ended its connections; or it is
 	// stopping, then it is still finishing requests. Each connection is closed once
-	// its client waits for no answer, if another backend works.
+	// its client waits for no answer, or asks in vain, if another backend works.
 	Refused State = "refused"
 	// Down backends do not answer in time: dead or unreachable machines, and
 	// frozen processes. Their connections are closed at once, unless all stand still.

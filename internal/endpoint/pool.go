@@ -266,11 +266,18 @@ func (p *pool) leftBehind(m *member, now time.Time) []*link {
 	if m.state != Refused || better.IsZero() {
 		return nil
 	}
-	paused, _ := m.paused(m.since, now.Sub(m.since))
-	for _, l := range paused {
+	gone := now.Sub(m.since)
+	cut, _ := m.paused(m.since, gone)
+	for _, l := range cut {
 		delete(m.links, l)
 	}
-	return paused
+	for l := range m.links {
+		if l.untold(gone) {
+			cut = append(cut, l)
+			delete(m.links, l)
+		}
+	}
+	return cut
 }
 
 // borneFor is how long clients bear a server that is ill while processors are short: on some machines they always are.

@@ -141,6 +141,8 @@ func TryOverlay(dir string) (err error) {
 // start.
 type Exchange struct {
 	Sent, Received time.Duration
+	// BytesReceived is how many have come in in all, read or not.
+	BytesReceived uint64
 	// Unacknowledged tells that the other machine has not confirmed all that was
 	// sent: it is away, or a packet was lost and is not sent again yet.
 	Unacknowledged bool
@@ -166,6 +168,7 @@ func LastExchange(conn Socket) (Exchange, error) {
 		Sent:     time.Duration(info.Last_data_sent) * time.Millisecond,
 		Received: time.Duration(info.Last_data_recv) * time.Millisecond,
 
+		BytesReceived:  info.Bytes_received,
 		Unacknowledged: info.Unacked > 0,
 	}, nil
 }

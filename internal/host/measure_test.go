@@ -299,7 +299,7 @@ func TestLastExchange(t *testing.T) {
 		runtime.Gosched()
 	}
 	speak(far, near)
-	if last := look(); last.Received >= last.Sent {
+	if last := look(); last.Received >= last.Sent || last.BytesReceived != 2 {
 		t.Errorf("was answered, and the kernel says %+v", last)
 	}
 	_ = near.Close()

@@ -1,0 +1,110 @@
+//go:build lab
+
+package lab_test
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"slices"
+	"sync"
+	"syscall"
+	"testing"
+	"time"
+
+	"k8s.io/client-go/rest"
+
+	"kuorum/internal/pause"
+)
+
+// TestHandshakesMeetAStop: an API server that is told to end sends no GOAWAY to who is in a TLS handshake with it just
+// then, and answers all that such a client asks with 503. Its balancer sends it elsewhere.
+func TestHandshakesMeetAStop(t *testing.T) {
+	l := threeServers(t)
+	t.Cleanup(func() { l.awaitReady(t) })
+	var longest time.Duration
+	patiently(t, 2*time.Minute, func() error {
+		l.awaitReady(t)
+		if longest = slices.Max(l.stopInHandshakes(t)); longest == 0 {
+			return errors.New("no client was led to cp2") // a test before this one may have had it passed over
+		}
+		return nil
+	})
+	t.Logf("a client was told that it is shutting down for %v", longest)
+	if longest > 2*time.Second {
+		t.Error("that is too long")
+	}
+}
+
+// stopInHandshakes stops cp2's API server while clients of cp1's balancer are in their handshakes, and tells for how long each was refused then.
+func (l *lab) stopInHandshakes(t *testing.T) []time.Duration {
+	t.Helper()
+	network := podNetwork(fmt.Sprintf("/proc/%d/ns/net", l.machine(t, "cp1").PID))
+	config := l.configIn(t, network, addressOf("cp1")+":6443")
+	var shaking, asking sync.WaitGroup
+	defer asking.Wait()
+	held, release := context.WithCancel(t.Context())
+	defer release()
+	refusedFor := make([]time.Duration, 24)
+	for i := range refusedFor {
+		shaking.Add(1)
+		begun := sync.OnceFunc(shaking.Done)
+		client := slowToShakeHands(t, config, func() { begun(); <-held.Done() })
+		asking.Go(func() {
+			defer begun()
+			refusedFor[i] = askUntilServed(t, client, config.Host+"/version")
+		})
+	}
+	shaking.Wait()
+	l.run(t, "fault", "stop", "cp2/kube-apiserver")
+	eventually(t, left, func() error {
+		conn, err := network.dial(t.Context(), "tcp", addressOf("cp2")+":6444")
+		if errors.Is(err, syscall.ECONNREFUSED) {
+			return nil
+		}
+		if err == nil {
+			_ = conn.Close()
+		}
+		return errors.Join(errors.New("cp2 still listens"), err)
+	})
+	release()
+	asking.Wait()
+	return refusedFor
+}
+
+// slowToShakeHands is a client of HTTP/2 that calls hold before its last word in each TLS handshake.
+func slowToShakeHands(t *testing.T, config *rest.Config, hold func()) *http.Client {
+	t.Helper()
+	secure, err := rest.TLSConfigFor(config)
+	if err != nil {
+		t.Fatal(err)
+	}
+	secure.VerifyConnection = func(tls.ConnectionState) error { hold(); return nil }
+	return &http.Client{Transport: &http.Transport{DialContext: config.Dial, TLSClientConfig: secure, ForceAttemptHTTP2: true}, Timeout: time.Minute}
+}
+
+// askUntilServed asks fifty times a second, and tells how long it was from the first 503 to the end of the last.
+func askUntilServed(t *testing.T, client *http.Client, url string) (refusedFor time.Duration) {
+	var first time.Time
+	for end := time.Now().Add(time.Minute); time.Now().Before(end); pause.For(t.Context(), 20*time.Millisecond) {
+		asked := time.Now()
+		answer, err := client.Get(url)
+		if err != nil {
+			continue
+		}
+		_, _ = io.Copy(io.Discard, answer.Body)
+		_ = answer.Body.Close()
+		if answer.StatusCode != http.StatusServiceUnavailable {
+			return refusedFor
+		}
+		if first.IsZero() {
+			first = asked
+		}
+		refusedFor = time.Since(first)
+	}
+	t.Error("a client was not served within a minute")
+	return refusedFor
+}
