@@ -1,7 +1,8 @@
 // Package parting decides when a balancer closes a connection whose API server is about to stop, or when it is
 // itself. It cannot read what it forwards, so it goes by who has been silent for how long. A client that asks all
 // the time has requests under way at any moment; only its API server can send it away without loss, and does so for
-// one request of two hundred (GOAWAY, RFC 9113, 6.8). Such a one is waited for. See ADR 0034.
+// one request of two hundred (GOAWAY, RFC 9113, 6.8). Such a one is waited for, unless it has missed the GOAWAY of
+// a server that serves nobody any more. See ADR 0034.
 package parting
 
 import "time"
