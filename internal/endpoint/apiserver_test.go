@@ -30,7 +30,7 @@ type apiServer struct {
 	checks     atomic.Int64
 	accepted   atomic.Int64
 	slow       atomic.Int64  // requests of /slow begun
-	release    chan struct{} // closed: /slow answers, with its name and the query
+	release    chan struct{} // one /slow answers for each send, all when it is closed: with its name and the query
 
 	mu     sync.Mutex
 	server *http.Server

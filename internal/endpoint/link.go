@@ -95,10 +95,10 @@ func (l *link) untold(gone time.Duration) bool {
 // backend was the last to say something, some time ago.
 type talk struct {
 	began           time.Time
-	asked, answered atomic.Int64  // when somebody last said something, in ns after began; zero: never
-	words           atomic.Uint64 // how often the client has
-	unread          atomic.Bool   // a part of an answer waits here for the client
-	gate            *lull.Gate    // that the client's words pass
+	asked, answered atomic.Int64 // when somebody last said something, in ns after began; zero: never
+	words           atomic.Int64 // how often the client has
+	unread          atomic.Bool  // a part of an answer waits here for the client
+	gate            *lull.Gate   // that the client's words pass
 }
 
 func (t *talk) Asks() (hold <-chan struct{}) {
@@ -123,7 +123,7 @@ func (t *talk) silence() (s parting.Silence, known bool) {
 		return s, false
 	}
 	now := time.Since(t.began)
-	s.Pace = now / time.Duration(max(1, t.words.Load())) //nolint:gosec // nobody says so much
+	s.Pace = now / time.Duration(max(1, t.words.Load()))
 	s.Client, s.Server = now-time.Duration(t.asked.Load()), now-time.Duration(last)
 	return s, true
 }

@@ -141,7 +141,7 @@ func TryOverlay(dir string) (err error) {
 // start.
 type Exchange struct {
 	Sent, Received time.Duration
-	// BytesReceived is how many have come in in all, read or not.
+	// BytesReceived is the total that has come in, read or not.
 	BytesReceived uint64
 	// Unacknowledged tells that the other machine has not confirmed all that was
 	// sent: it is away, or a packet was lost and is not sent again yet.

@@ -4,9 +4,9 @@ import "time"
 
 const (
 	// young is the most that a connection without GOAWAY can be old when the listener is found closed: net/http
-	// itself closes one whose handshake has taken over 5 s.
+	// itself closes one whose handshake has taken over 5 s, counted in whole seconds, and the next check may be half a second away.
 	young = 7 * time.Second
-	// settled is when a GOAWAY has reached its client, also from a server that is short of processor time.
+	// settled is when a GOAWAY has reached its client as a rule. Who asks on because it comes later is taken for untold.
 	settled = 200 * time.Millisecond
 	// enoughWords are more than a client says for other reasons, as to give up a request.
 	enoughWords = 5
@@ -16,7 +16,10 @@ const (
 )
 
 // Tally is how often the client of a connection has said something, and how many bytes its server has.
-type Tally struct{ Words, Bytes uint64 }
+type Tally struct {
+	Words int64
+	Bytes uint64
+}
 
 // Hearing finds out whether a client has missed the GOAWAY of an API server that stops. That goes to those who have
 // finished their TLS handshake as the listener closes; to others every answer is a 503, so they have nothing to lose.
@@ -35,6 +38,6 @@ func (h *Hearing) Untold(gone, age time.Duration, now Tally) bool {
 	if !h.begun {
 		h.begun, h.from = true, now
 	}
-	words, bytes := now.Words-h.from.Words, now.Bytes-h.from.Bytes
+	words, bytes := float64(now.Words-h.from.Words), float64(now.Bytes-h.from.Bytes)
 	return words >= enoughWords && bytes >= words*leastPerWord && bytes < words*mostPerWord
 }

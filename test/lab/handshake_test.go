@@ -35,7 +35,7 @@ func TestHandshakesMeetAStop(t *testing.T) {
 	})
 	t.Logf("a client was told that it is shutting down for %v", longest)
 	if longest > 2*time.Second {
-		t.Error("that is too long")
+		t.Error("its balancer should have sent it elsewhere within 2 s")
 	}
 }
 
