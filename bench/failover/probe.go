@@ -224,17 +224,35 @@ func (p *prober) do(ctx context.Context, client *http.Client, method, path, body
 	if err != nil {
 		return err
 	}
-	if resp.StatusCode >= 300 {
+	switch {
+	case resp.StatusCode == http.StatusNotFound:
+		return errNotFound
+	case resp.StatusCode >= 300:
 		return fmt.Errorf("%s: %s", resp.Status, bytes.TrimSpace(answer[:min(len(answer), 100)]))
 	}
 	return nil
 }
 
+var errNotFound = errors.New("404 Not Found")
+
+// findObjects is nil if an earlier try has made them, and errNotFound if none has. It asks until it knows, or ctx ends, and each time on a new
+// connection: keepalived may still be moving the address back after the last fault, and tells no client that waits.
+func (p *prober) findObjects(ctx context.Context) error {
+	client := p.client(false)
+	client.Timeout = 2 * time.Second
+	for {
+		err := p.do(ctx, client, http.MethodGet, object(objects-1), "")
+		if err == nil || errors.Is(err, errNotFound) || !pause.For(ctx, 100*time.Millisecond) {
+			return err
+		}
+	}
+}
+
 func (p *prober) makeObjects(ctx context.Context, client *http.Client) error {
 	limited, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
-	if p.do(limited, client, http.MethodGet, object(objects-1), "") == nil {
-		return nil // an earlier try has
+	if err := p.findObjects(limited); !errors.Is(err, errNotFound) {
+		return err
 	}
 	for i := range int64(objects) {
 		body := fmt.Sprintf(`{"apiVersion":"v1","kind":"ConfigMap","metadata":{"name":"kuorum-probe-%d","labels":{"kuorum":"probe"}}}`, i)
