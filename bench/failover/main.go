@@ -312,7 +312,6 @@ func allFaults() []fault {
 		{name: "etcd-freeze", text: "its etcd freezes, and its API server is not ready", orders: once("fault", "pause", "%s/etcd"), aftermath: 10 * time.Second},
 		{name: "move", text: "etcd's lead is moved 50 times", orders: moves, aftermath: soon},
 		{name: "burst", text: "another client asks too much for 8 s", burst: 8 * time.Second, aftermath: 18 * time.Second},
-		// For kuorum alone: the others' balancers do not start with their machines.
 		{name: "roll", text: "it is rebooted in order, and then the two others", orders: everyServer, aftermath: soon},
 	}
 }

@@ -169,7 +169,7 @@ func (p *peer) start(ctx context.Context, s system, machines ...string) error {
 		script = append(script,
 			"chmod 755 /etc/keepalived/check_apiserver.sh; chmod 644 /etc/keepalived/keepalived.conf",
 			"haproxy -c -q -f /etc/haproxy/haproxy.cfg",
-			"setsid haproxy -D -f /etc/haproxy/haproxy.cfg </dev/null >/dev/null 2>&1",
+			"setsid haproxy -D -p /run/haproxy.pid -f /etc/haproxy/haproxy.cfg </dev/null >/dev/null 2>&1",
 			"setsid keepalived -f /etc/keepalived/keepalived.conf </dev/null >/dev/null 2>&1")
 		if _, err := s.on(ctx, "lab", "console", name, "--", "sh", "-c", strings.Join(script, "\n")); err != nil {
 			return err
@@ -179,6 +179,12 @@ func (p *peer) start(ctx context.Context, s system, machines ...string) error {
 		}
 	}
 	return nil
+}
+
+// stop tells both programs of a machine to end at the same moment, as systemd does as that shuts down.
+func (p *peer) stop(ctx context.Context, s system, machine string) error {
+	_, err := s.on(ctx, "lab", "console", machine, "--", "sh", "-c", "kill $(cat /run/keepalived.pid /run/haproxy.pid)")
+	return err
 }
 
 // join puts the programs into the machine's control group, so that they freeze

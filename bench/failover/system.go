@@ -237,11 +237,27 @@ func (s system) overload(ctx context.Context, victim, config string, p plan, len
 func (s system) order(ctx context.Context, orders [][]string, tell func([]string)) error {
 	for _, order := range orders {
 		tell(order)
-		if _, err := s.on(ctx, order...); err != nil {
+		if err := s.give(ctx, order); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// give has a peer's programs stop and start with a machine that is rebooted: the lab knows nothing of them.
+func (s system) give(ctx context.Context, order []string) error {
+	machine, reboots := strings.CutPrefix(strings.Join(order, " "), "lab reboot ")
+	if s.peer == nil || !reboots {
+		_, err := s.on(ctx, order...)
+		return err
+	}
+	if err := s.peer.stop(ctx, s, machine); err != nil {
+		return err
+	}
+	if _, err := s.on(ctx, order...); err != nil {
+		return err
+	}
+	return s.peer.start(ctx, s, machine)
 }
 
 // mend makes the lab whole again.
