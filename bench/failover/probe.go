@@ -235,25 +235,30 @@ func (p *prober) do(ctx context.Context, client *http.Client, method, path, body
 
 var errNotFound = errors.New("404 Not Found")
 
-// findObjects is nil if an earlier try has made them, and errNotFound if none has. It asks until it knows, or ctx ends, and each time on a new
-// connection: keepalived may still be moving the address back after the last fault, and tells no client that waits.
-func (p *prober) findObjects(ctx context.Context) error {
+// findObjects tells whether an earlier try has made them. Each question has a new connection and a limit: keepalived may
+// still be moving the address back after the last fault, and tells no client that waits.
+func (p *prober) findObjects(ctx context.Context) (there bool, err error) {
 	client := p.client(false)
 	client.Timeout = 2 * time.Second
-	for {
+	err = eventually(ctx, func(ctx context.Context) error {
 		err := p.do(ctx, client, http.MethodGet, object(objects-1), "")
-		if err == nil || errors.Is(err, errNotFound) || !pause.For(ctx, 100*time.Millisecond) {
-			return err
+		if there = err == nil; errors.Is(err, errNotFound) {
+			return nil
 		}
+		return err
+	})
+	if err != nil {
+		return false, fmt.Errorf("the API is not back a minute after the last fault; with -seen, another call goes on from here: %w", err)
 	}
+	return there, nil
 }
 
 func (p *prober) makeObjects(ctx context.Context, client *http.Client) error {
-	limited, cancel := context.WithTimeout(ctx, time.Minute)
-	defer cancel()
-	if err := p.findObjects(limited); !errors.Is(err, errNotFound) {
+	if there, err := p.findObjects(ctx); there || err != nil {
 		return err
 	}
+	limited, cancel := context.WithTimeout(ctx, time.Minute)
+	defer cancel()
 	for i := range int64(objects) {
 		body := fmt.Sprintf(`{"apiVersion":"v1","kind":"ConfigMap","metadata":{"name":"kuorum-probe-%d","labels":{"kuorum":"probe"}}}`, i)
 		if err := p.do(limited, client, http.MethodPost, list, body); err != nil {

@@ -289,7 +289,7 @@ func (s system) gather(ctx context.Context) (string, error) {
 		return "", err
 	}
 	for _, what := range []string{"scheduler", "controller-manager", "etcd"} {
-		if err := s.eventually(ctx, func(ctx context.Context) error {
+		if err := eventually(ctx, func(ctx context.Context) error {
 			_, err := s.on(ctx, "leader", "move", what, holder)
 			return err
 		}); err != nil {
@@ -301,7 +301,7 @@ func (s system) gather(ctx context.Context) (string, error) {
 
 // eventually tries for a minute: programs may still be starting after the last
 // fault.
-func (s system) eventually(ctx context.Context, try func(context.Context) error) error {
+func eventually(ctx context.Context, try func(context.Context) error) error {
 	limited, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
 	for {
@@ -315,7 +315,7 @@ func (s system) eventually(ctx context.Context, try func(context.Context) error)
 func (s system) holder(ctx context.Context) (string, error) {
 	host, _, _ := strings.Cut(s.vip, ":")
 	var holder string
-	err := s.eventually(ctx, func(ctx context.Context) error {
+	err := eventually(ctx, func(ctx context.Context) error {
 		var has []string
 		for _, name := range servers() {
 			out, err := s.on(ctx, "lab", "console", name, "--", "ip", "-brief", "-4", "address", "show", "dev", "eth0")
