@@ -167,6 +167,7 @@ func TestHandOver(t *testing.T) {
 		a := v.agents[name]
 		_, a.server.api = testAPI(t, func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusInternalServerError) })
 		a.server.leases = e
+		a.options.Log = slog.New(slog.NewTextHandler(t.Output(), nil))
 		a.complete = make(chan struct{})
 		close(a.complete)
 		starts := 0
@@ -207,6 +208,15 @@ func TestHandOver(t *testing.T) {
 		t.Fatalf("%s leads", e.of())
 	}
 	pid := func(name string) int { return v.agents[name].supervisor.States()[0].PID }
+	// Both are awaited: the heir's stand-in has the lease a moment before its process runs.
+	bothRun := func() {
+		t.Helper()
+		limited, done := context.WithTimeout(t.Context(), 20*time.Second)
+		defer done()
+		if err := errors.Join(v.agents["cp1"].supervisor.Wait(limited), v.agents["cp2"].supervisor.Wait(limited)); err != nil {
+			t.Fatal(err)
+		}
+	}
 	first, second := pid("cp1"), pid("cp2")
 
 	var moved agent.LeadMoved
@@ -224,13 +234,7 @@ func TestHandOver(t *testing.T) {
 	if err := v.post(t, "somebody", "cp1", order{agent.LeadPath, agent.LeadOrder{Program: cluster.SchedulerName}, &moved}); err != nil || moved.Leader != "cp2" || e.of() != "cp2_2" {
 		t.Errorf("got %+v, %v, and %s leads", moved, err, e.of())
 	}
-	for _, name := range []string{"cp1", "cp2"} {
-		limited, done := context.WithTimeout(t.Context(), 20*time.Second)
-		defer done()
-		if err := v.agents[name].supervisor.Wait(limited); err != nil {
-			t.Error(err)
-		}
-	}
+	bothRun()
 	if pid("cp1") == first || pid("cp2") == second || e.of() != "cp2_2" {
 		t.Errorf("after %v the processes are %d and %d, as before %d and %d; %s leads", time.Since(began), pid("cp1"), pid("cp2"), first, second, e.of())
 	}
@@ -247,9 +251,7 @@ func TestHandOver(t *testing.T) {
 	if e.of() != "cp1_3" {
 		t.Errorf("cp2 is about to stop, and %s leads", e.of())
 	}
-	if err := v.agents["cp2"].supervisor.Wait(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	bothRun()
 	for _, c := range []struct{ outdated, leads string }{{"etcd", "cp1_3"}, {cluster.SchedulerName, "cp2_4"}} {
 		if v.agents["cp1"].yieldOutdated(t.Context(), c.outdated); e.of() != c.leads {
 			t.Errorf("cp1 is about to replace %s, and %s leads", c.outdated, e.of())
