@@ -372,6 +372,7 @@ func TestProbeLearnsFromLateAnswers(t *testing.T) {
 	cfg.Timeout = cluster.Duration(20 * time.Second)
 	seen := &pace{}
 	p := newProbe(cfg, s.address, seen, func() bool { return true })
+	p.waiting = nobody // with all processors taken it would wait for as long as the ping lasts
 	defer p.close()
 	eventually(t, "it answers", func() bool { return p.check(t.Context()).verdict == ready })
 	s.freeze()
