@@ -239,12 +239,12 @@ func TestLatest(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
 		defer cancel()
 		begun, ended := time.Now(), make(chan time.Duration)
-		died := Latest(cluster.LeaderElection{LeaseDuration: cluster.Duration(15 * time.Second)}, func(ctx context.Context, _ time.Time) {
+		died := Latest(cluster.LeaderElection{LeaseDuration: cluster.Duration(15 * time.Second)}, func(ctx context.Context, _ time.Time, _ time.Duration) {
 			<-ctx.Done()
 			ended <- time.Since(begun)
 		})
 		for i := range 3 {
-			time.AfterFunc(time.Duration(i)*time.Minute, func() { died(ctx, time.Now()) })
+			time.AfterFunc(time.Duration(i)*time.Minute, func() { died(ctx, time.Now(), 0) })
 		}
 		for _, want := range []time.Duration{75 * time.Second, 135 * time.Second, time.Hour} {
 			if got := <-ended; got != want {

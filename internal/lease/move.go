@@ -15,6 +15,8 @@ const (
 	takeover  = 5 * time.Second // how long the former leader stays away for the next
 	lookEvery = 50 * time.Millisecond
 	ready     = "ready"
+	// longBackoff is from when on it pays to start a standby again for a dead leader: that takes about half as long.
+	longBackoff = time.Second
 )
 
 // Heir is the server to which a program's lead is to go from leader: the one that
@@ -145,4 +147,14 @@ func (h Hand) await(ctx context.Context, to string) (string, error) {
 			}
 		}
 	}
+}
+
+// Vacant tells whether to have another server's standby start again for a process that has died, and whose next is held
+// back for so long: it is if that is a second or more, and the lease is known to be free. It may block until ctx ends.
+func Vacant(ctx context.Context, api API, e cluster.LeaderElection, backoff time.Duration) bool {
+	if backoff < longBackoff {
+		return false
+	}
+	r, err := Read(ctx, api, e)
+	return err == nil && r.Identity == ""
 }

@@ -82,18 +82,21 @@ func Release(ctx context.Context, api API, e cluster.LeaderElection, d Death) (w
 	}
 }
 
+// Mourner is told when a process was seen to be dead, and for how long its next is held back: supervise.Process's Died.
+type Mourner func(ctx context.Context, died time.Time, backoff time.Duration)
+
 // Latest calls release for each death of a program, and ends its context a lease's duration after the next death, so that those of
 // a crash loop do not pile up. The latest has no limit: a lease runs out only for those who have read it, and they begin when
 // there is an API again, however late that is. What it returns may be called by several at once.
-func Latest(e cluster.LeaderElection, release func(ctx context.Context, died time.Time)) func(context.Context, time.Time) {
+func Latest(e cluster.LeaderElection, release Mourner) Mourner {
 	var latest atomic.Pointer[context.CancelFunc]
-	return func(ctx context.Context, died time.Time) {
+	return func(ctx context.Context, died time.Time, backoff time.Duration) {
 		ctx, cancel := context.WithCancel(ctx)
 		defer cancel()
 		if before := latest.Swap(&cancel); before != nil {
 			time.AfterFunc(time.Duration(e.LeaseDuration), *before)
 		}
-		release(ctx, died)
+		release(ctx, died, backoff)
 	}
 }
 

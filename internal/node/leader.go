@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"net"
 	"net/http"
-	"net/netip"
 	"slices"
 	"strconv"
 	"strings"
@@ -46,7 +45,10 @@ func (a *Agent) mourn(processes []supervise.Process) []supervise.Process {
 	elections := a.machine.Spec.Elections()
 	for i, p := range processes {
 		if e, ok := elections[p.Name]; ok {
-			processes[i].Died = lease.Latest(e, func(ctx context.Context, at time.Time) { a.releaseLease(ctx, p.Name, e, at) })
+			processes[i].Died = lease.Latest(e, func(ctx context.Context, at time.Time, backoff time.Duration) {
+				a.releaseLease(ctx, p.Name, e, at)
+				a.fillVacancy(ctx, p.Name, e, backoff)
+			})
 		}
 	}
 	return processes
@@ -66,6 +68,20 @@ func (a *Agent) releaseLease(ctx context.Context, program string, e cluster.Lead
 	case err == nil:
 		a.options.Log.Debug("the lease of a dead component is left alone", "component", program, "reason", why)
 	}
+}
+
+// fillVacancy keeps a free lease from waiting for a program that dies again and again, or for a standby's next look.
+func (a *Agent) fillVacancy(ctx context.Context, program string, e cluster.LeaderElection, backoff time.Duration) {
+	ctx, cancel := context.WithTimeout(ctx, yieldPatience)
+	defer cancel()
+	if !lease.Vacant(ctx, a.server.leases, e, backoff) || !a.hasHeirs() {
+		return
+	}
+	heir, err := a.heir(ctx, agent.LeadOrder{Program: program})
+	if err == nil {
+		err = a.callStandby(ctx, program, heir)
+	}
+	a.options.Log.Info("a standby is called for a component that keeps dying", "component", program, "of", heir.Name, "error", err)
 }
 
 // fence ends this server's scheduler or controller-manager when it has lost its lease, until ctx ends.
@@ -121,8 +137,7 @@ func (a *Agent) handOver(ctx context.Context, o agent.LeadOrder, why string) (ag
 	if err != nil {
 		return agent.LeadMoved{}, err
 	}
-	spec := a.spec.Load()
-	heir, err := lease.Heir(spec, a.agents.Reports(ctx, spec.Servers()), o, a.machine.Node.Name)
+	heir, err := a.heir(ctx, o)
 	if err != nil {
 		return agent.LeadMoved{}, err
 	}
@@ -133,9 +148,7 @@ func (a *Agent) handOver(ctx context.Context, o agent.LeadOrder, why string) (ag
 			ended = true
 			return a.supervisor.Restart(ctx, program, between)
 		},
-		Standby: func(ctx context.Context) error {
-			return a.agents.Call(ctx, heir.Address, agent.StandbyPath, agent.LeadOrder{Program: o.Program, To: heir.Name}, nil)
-		},
+		Standby: func(ctx context.Context) error { return a.callStandby(ctx, o.Program, heir) },
 	}
 	leader, err := hand.Over(ctx, heir.Name)
 	if err == nil && ended {
@@ -143,6 +156,15 @@ func (a *Agent) handOver(ctx context.Context, o agent.LeadOrder, why string) (ag
 		a.explain(ctx, o.Program, e, why)
 	}
 	return agent.LeadMoved{Leader: leader}, err
+}
+
+func (a *Agent) heir(ctx context.Context, o agent.LeadOrder) (cluster.Node, error) {
+	spec := a.spec.Load()
+	return lease.Heir(spec, a.agents.Reports(ctx, spec.Servers()), o, a.machine.Node.Name)
+}
+
+func (a *Agent) callStandby(ctx context.Context, program string, heir cluster.Node) error {
+	return a.agents.Call(ctx, heir.Address, agent.StandbyPath, agent.LeadOrder{Program: program, To: heir.Name}, nil)
 }
 
 // restartStandby starts this server's standby again, unless it leads by now.
@@ -364,17 +386,4 @@ func (a *Agent) tellHistory(*http.Request, nothing) (history.Account, error) {
 		}
 		return ""
 	})
-}
-
-// otherServers are where they are now.
-func (a *Agent) otherServers() []netip.Addr { return a.others(a.spec.Load().Servers()) }
-
-// others is where these nodes are, without this one.
-func (a *Agent) others(nodes []cluster.Node) (others []netip.Addr) {
-	for _, n := range nodes {
-		if address, err := netip.ParseAddr(n.Address); err == nil && n.Name != a.machine.Node.Name {
-			others = append(others, address)
-		}
-	}
-	return others
 }

@@ -21,6 +21,7 @@ import (
 	"kuorum/internal/agent"
 	"kuorum/internal/cluster"
 	"kuorum/internal/history"
+	"kuorum/internal/pause"
 	"kuorum/internal/supervise"
 )
 
@@ -136,17 +137,17 @@ func TestMourn(t *testing.T) {
 	}
 	died := time.Now()
 	e.take("cp1_x", died.Add(-time.Minute))
-	processes[2].Died(t.Context(), died)
+	processes[2].Died(t.Context(), died, 0)
 	if len(e.paths) != 0 {
 		t.Errorf("a node that joins has asked for %v: the lease may be that of the machine in whose place it comes", e.paths)
 	}
 	close(a.complete)
-	processes[2].Died(t.Context(), died)
+	processes[2].Died(t.Context(), died, 0)
 	if len(e.updates) != 1 || !strings.Contains(e.updates[0], "/namespaces/kube-system/leases/own ") || !strings.Contains(log.String(), "the lease of a dead component is released") {
 		t.Errorf("updates %v, log %s", e.updates, &log)
 	}
 	e.take("cp2_x", died.Add(-time.Minute))
-	processes[1].Died(t.Context(), died)
+	processes[1].Died(t.Context(), died, 0)
 	if len(e.updates) != 1 || e.of() != "cp2_x" {
 		t.Errorf("another's lease was released: %v", e.updates)
 	}
@@ -156,13 +157,12 @@ func TestMourn(t *testing.T) {
 	}
 }
 
-// TestHandOver: cp1 leads and is asked to hand over, over the agents' API. Real
-// processes stand for the schedulers; a start of one takes a lease that is free, as
-// upstream's does.
-func TestHandOver(t *testing.T) {
+// twoSchedulers is a village in which cp1 leads and cp2 stands by. Real processes stand for the schedulers; a start of one
+// takes a lease that is free, as upstream's does. Nothing else does.
+func twoSchedulers(t *testing.T) (*village, *election) {
+	t.Helper()
 	v := newVillage(t)
 	e := &election{}
-	began := time.Now()
 	for _, name := range []string{"cp1", "cp2"} {
 		a := v.agents[name]
 		_, a.server.api = testAPI(t, func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusInternalServerError) })
@@ -179,7 +179,7 @@ func TestHandOver(t *testing.T) {
 				}
 				return nil
 			},
-			Died: func(_ context.Context, at time.Time) { // what upstream's does when it is told to end
+			Died: func(_ context.Context, at time.Time, _ time.Duration) { // what upstream's does when it is told to end
 				if strings.HasPrefix(e.of(), name+"_") && at.After(e.since()) {
 					e.take("", time.Now())
 				}
@@ -207,6 +207,38 @@ func TestHandOver(t *testing.T) {
 	if e.of() != "cp1_1" {
 		t.Fatalf("%s leads", e.of())
 	}
+	return v, e
+}
+
+// TestVacancyIsFilled: the standby starts again only for a free lease that the dead one's next would leave so for long.
+func TestVacancyIsFilled(t *testing.T) {
+	v, e := twoSchedulers(t)
+	died := v.agents["cp1"].mourn([]supervise.Process{{Name: cluster.SchedulerName}})[0].Died
+	standby := v.agents["cp2"].supervisor.States()[0].PID
+	for _, c := range []struct {
+		holder  string
+		backoff time.Duration
+	}{{"cp1_1", 500 * time.Millisecond}, {"cp3_1", 10 * time.Second}} {
+		e.take(c.holder, time.Now())
+		if died(t.Context(), time.Now(), c.backoff); v.agents["cp2"].supervisor.States()[0].PID != standby {
+			t.Fatalf("%+v: the standby was ended", c)
+		}
+	}
+	e.take("cp1_1", time.Now())
+	died(t.Context(), time.Now(), time.Second)
+	limited, done := context.WithTimeout(t.Context(), 20*time.Second)
+	defer done()
+	for e.of() != "cp2_2" {
+		if !pause.For(limited, 10*time.Millisecond) {
+			t.Fatalf("%q leads", e.of())
+		}
+	}
+}
+
+// TestHandOver: cp1 leads and is asked to hand over, over the agents' API.
+func TestHandOver(t *testing.T) {
+	v, e := twoSchedulers(t)
+	began := time.Now()
 	pid := func(name string) int { return v.agents[name].supervisor.States()[0].PID }
 	// Both are awaited: the heir's stand-in has the lease a moment before its process runs.
 	bothRun := func() {

@@ -297,3 +297,16 @@ func briefly(err error) string {
 	}
 	return fmt.Sprintf("%.4000s", err)
 }
+
+// otherServers are where they are now.
+func (a *Agent) otherServers() []netip.Addr { return a.others(a.spec.Load().Servers()) }
+
+// others is where these nodes are, without this one.
+func (a *Agent) others(nodes []cluster.Node) (others []netip.Addr) {
+	for _, n := range nodes {
+		if address, err := netip.ParseAddr(n.Address); err == nil && n.Name != a.machine.Node.Name {
+			others = append(others, address)
+		}
+	}
+	return others
+}

@@ -37,31 +37,43 @@ func Backoff(failures int) time.Duration {
 	return pause
 }
 
+// streak is the failures in a row of a unit, before the process that began last.
+type streak struct {
+	failures int
+	began    time.Time
+}
+
+// counted is how many of them are not forgotten if that process ends at that time.
+func (k streak) counted(at time.Time) int {
+	if at.Sub(k.began) >= steadyAfter {
+		return 0
+	}
+	return k.failures
+}
+
 // keep is the life of one unit: it returns only when ctx is done.
 func (s *Supervisor) keep(ctx context.Context, u *unit) {
 	if c, _ := s.running(u); c == nil {
-		s.tellDeath(ctx, u, time.Now()) // of whatever ran before: it was not found
+		s.tellDeath(ctx, u, time.Now(), 0) // of whatever ran before: it was not found
 		u.adopted = u.missed && s.allAdopted(u.needs)
 	}
-	failures := 0
+	var k streak
 	for {
 		if !s.awaitHold(ctx, u) || !s.ensure(ctx, u) {
 			return
 		}
-		began := time.Now()
+		k.began = time.Now()
 		c, _ := s.running(u)
-		goesOn := c == nil || s.attend(ctx, u, c)
+		goesOn := c == nil || s.attend(ctx, u, c, k)
 		if u.tellOver(); !goesOn {
 			return
 		}
-		if time.Since(began) >= steadyAfter {
-			failures = 0
-		}
+		k.failures = k.counted(time.Now())
 		if c != nil && c.asked.Load() || c == nil && s.heldUntil(u) != nil { // no failure
 			continue
 		}
-		failures++
-		if !s.pause(ctx, u, Backoff(failures)) {
+		k.failures++
+		if !s.pause(ctx, u, Backoff(k.failures)) {
 			return
 		}
 	}
@@ -150,7 +162,7 @@ func (s *Supervisor) noteDeath(ctx context.Context, u *unit, old *child) {
 	})
 	if died {
 		s.log.Warn("component ended", "component", u.Name, "pid", old.pid, "exit", old.ExitText())
-		s.tellDeath(ctx, u, time.Now())
+		s.tellDeath(ctx, u, time.Now(), 0)
 	}
 }
 
@@ -213,7 +225,7 @@ func (s *Supervisor) replace(ctx context.Context, u *unit, old *child) bool {
 		return false
 	}
 	if killed || dead {
-		s.tellDeath(ctx, u, time.Now())
+		s.tellDeath(ctx, u, time.Now(), 0)
 	}
 	s.update(u, func() { u.forget(old) })
 	return true
@@ -282,7 +294,7 @@ func (s *Supervisor) launch(u *unit, r record) (*child, error) {
 
 // attend waits for the end of a running child, and meanwhile for it to be
 // ready, or to hang. It returns false when ctx is done first.
-func (s *Supervisor) attend(ctx context.Context, u *unit, c *child) bool {
+func (s *Supervisor) attend(ctx context.Context, u *unit, c *child, k streak) bool {
 	live, cancel := context.WithCancel(ctx)
 	defer cancel()
 	var probes sync.WaitGroup
@@ -306,7 +318,7 @@ func (s *Supervisor) attend(ctx context.Context, u *unit, c *child) bool {
 		return false
 	}
 	if !c.asked.Load() {
-		s.tellDeath(ctx, u, at)
+		s.tellDeath(ctx, u, at, Backoff(k.counted(at)+1))
 	}
 	s.log.Warn("component ended", "component", u.Name, "pid", c.pid, "exit", c.ExitText())
 	s.update(u, func() {

@@ -146,9 +146,9 @@ func (s *Supervisor) awaitHold(ctx context.Context, u *unit) bool {
 }
 
 // tellDeath tells of a death while the supervisor runs, without waiting; Run waits.
-func (s *Supervisor) tellDeath(ctx context.Context, u *unit, at time.Time) {
+func (s *Supervisor) tellDeath(ctx context.Context, u *unit, at time.Time, backoff time.Duration) {
 	if u.Died != nil {
-		s.deaths.Go(func() { u.Died(ctx, at) })
+		s.deaths.Go(func() { u.Died(ctx, at, backoff) })
 	}
 }
 
@@ -159,5 +159,5 @@ func (u *unit) tellDeath(ctx context.Context) {
 	}
 	limited, cancel := context.WithTimeout(ctx, deathPatience)
 	defer cancel()
-	u.Died(limited, time.Now())
+	u.Died(limited, time.Now(), 0)
 }

@@ -24,7 +24,7 @@ type graves struct {
 	seen []time.Time
 }
 
-func (g *graves) died(_ context.Context, at time.Time) {
+func (g *graves) died(_ context.Context, at time.Time, _ time.Duration) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.seen = append(g.seen, at)
@@ -67,6 +67,31 @@ func TestDeathsAreTold(t *testing.T) {
 			t.Errorf("an end that was asked for was told as the death number %d", n)
 		}
 	})
+}
+
+// TestBackoffIsTold: with each death, and none for a restart or after a long life.
+func TestBackoffIsTold(t *testing.T) {
+	f, told := &fakeSystem{}, make(chan time.Duration, 10)
+	died := func(_ context.Context, _ time.Time, backoff time.Duration) { told <- backoff }
+	inBubble(t, f, []Process{{Name: "a", Died: died}}, func(t *testing.T, s *Supervisor) {
+		for range 4 {
+			f.last.die("exit status 1")
+			pass(2 * time.Second)
+		}
+		if err := s.Restart(t.Context(), "a", nil); err != nil {
+			t.Error(err)
+		}
+		pass(steadyAfter)
+		f.last.die("exit status 1")
+		synctest.Wait()
+	}, mustStop)
+	var got []time.Duration
+	for len(told) > 0 {
+		got = append(got, <-told)
+	}
+	if diff := cmp.Diff([]time.Duration{0, 0, 250 * ms, 500 * ms, time.Second, 0, 0}, got); diff != "" {
+		t.Errorf("the first is of the supervisor's start (-want +got):\n%s", diff)
+	}
 }
 
 func TestStartsAreTold(t *testing.T) {
@@ -116,9 +141,9 @@ func TestKill(t *testing.T) {
 func TestDeathThatIsHeardSlowly(t *testing.T) {
 	var g graves
 	f := &fakeSystem{}
-	hang := func(ctx context.Context, at time.Time) {
+	hang := func(ctx context.Context, at time.Time, backoff time.Duration) {
 		<-ctx.Done()
-		g.died(ctx, at)
+		g.died(ctx, at, backoff)
 	}
 	inBubble(t, f, []Process{{Name: "a", Died: hang}}, func(t *testing.T, _ *Supervisor) {
 		pass(time.Second)

@@ -87,8 +87,9 @@ type Process struct {
 	// It is called once for each of them, with a time before the start of the next,
 	// in a goroutine of its own unless somebody waits for it (Stop, Restart), and must
 	// return soon after its context is done. One that Stop asked to end, and that did,
-	// is not told of. May be nil.
-	Died func(ctx context.Context, at time.Time)
+	// is not told of. backoff is the pause before the next start, where that is for
+	// failures in a row, and otherwise 0. May be nil.
+	Died func(ctx context.Context, at time.Time, backoff time.Duration)
 	// Log is the file that gets stdout and stderr; Run rotates it. Empty
 	// means that they are thrown away.
 	Log string

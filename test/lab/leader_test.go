@@ -236,6 +236,32 @@ func TestDeadLeaderIsFollowedAtOnce(t *testing.T) {
 	}
 }
 
+// TestStandbyIsCalled: cp2's scheduler dies whenever it leads. Once its pauses are long, another server's starts again and
+// so takes the lease at once; in a round in which one happens to look first, none has to.
+func TestStandbyIsCalled(t *testing.T) {
+	l := threeServersBeside(t)
+	const victim = "kube-scheduler"
+	h := l.follow(t, victim)
+	standbys := func() [2]int { return [2]int{l.pids(t, "cp1")[victim], l.pids(t, "cp3")[victim]} }
+	patiently(t, 2*time.Minute, func() error {
+		if r := try(t, "-c", l.name, "leader", "move", "scheduler", "cp2"); r.code != 0 {
+			return errors.New(r.talk)
+		}
+		l.awaitReady(t)
+		holder, before := identity(h.last()), standbys()
+		if node(holder) != "cp2" {
+			return fmt.Errorf("%q leads", holder)
+		}
+		l.on(t, "cp2", "kill", "-KILL", strconv.Itoa(l.pids(t, "cp2")[victim]))
+		if next := h.awaitOther(t, holder); node(next) == "cp2" || standbys() == before {
+			return fmt.Errorf("%s leads, and no standby was called", next)
+		}
+		return nil
+	})
+	h.oneAtATime(t, victim)
+	l.awaitReady(t)
+}
+
 // TestFormerLeaderIsKilled: one that stands still while another takes its lease never wakes up. It would work beside that for
 // 10 s. The lease is wiped here, as upstream's programs may do with another's, so that nobody waits for it to run out.
 func TestFormerLeaderIsKilled(t *testing.T) {
