@@ -23,10 +23,10 @@ const (
 
 // Keeper looks after the pods of one machine.
 type Keeper struct {
-	cache     string
-	addresses string // the directory of host-local
-	attaching string // the file that has a pod's ID while its link is being made
-	log       *slog.Logger
+	cache      string
+	addresses  string // the directory of host-local
+	unfinished string // the directory of marks
+	log        *slog.Logger
 	// These four are the kernel, as package host has it.
 	destinations func() ([]netip.Prefix, error)
 	route        func(link string, own, to netip.Addr) (bool, error)
@@ -40,11 +40,11 @@ type Keeper struct {
 	failed   string         // as it was logged
 }
 
-// New is the Keeper that calls the CNI plugins in one directory, and reads the records of host-local in another. In the file attaching, which a
-// boot must remove, it tells the next Keeper of a link that is not finished. New touches nothing.
-func New(plugins, addresses, attaching string, log *slog.Logger) *Keeper {
+// New is the Keeper that calls the CNI plugins in one directory, and reads the records of host-local in another. In the directory unfinished, which a
+// boot must remove, it tells the next Keeper of links that are not whole. New touches nothing.
+func New(plugins, addresses, unfinished string, log *slog.Logger) *Keeper {
 	return &Keeper{
-		cache: cache, addresses: addresses, attaching: attaching, log: log,
+		cache: cache, addresses: addresses, unfinished: unfinished, log: log,
 		destinations: host.Destinations, route: host.RouteByLink, addVeth: host.AddVeth, removeLinks: host.RemoveLinks,
 		owners: owners, call: pluginDir(plugins).call, restored: map[string]pod{},
 	}

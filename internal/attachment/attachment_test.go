@@ -44,6 +44,7 @@ type machine struct {
 	calls  []string
 	broken error                // the plugins
 	links  map[string]host.Veth // by name
+	stuck  string               // the link that cannot be removed
 }
 
 // cache is for a pod without a link.
@@ -120,6 +121,9 @@ func (m *machine) addVeth(v host.Veth) error {
 func (m *machine) removeLinks(name string) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+	if name == m.stuck {
+		return errors.New("no memory")
+	}
 	delete(m.links, name)
 	m.calls = append(m.calls, "remove "+name)
 	return nil
@@ -139,6 +143,12 @@ func (m *machine) set(broken error, rules ...string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.broken, m.rules = broken, rules
+}
+
+func (m *machine) stick(link string) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.stuck = link
 }
 
 // after lets time pass, in which there must be these calls.
@@ -168,7 +178,7 @@ func onMachine(t *testing.T, do func(*machine)) {
 }
 
 func (m *machine) startKeeper() {
-	k := New("", m.dir, filepath.Join(m.dir, "run", "attaching"), slog.New(slog.NewTextHandler(&m.log, nil)))
+	k := New("", m.dir, filepath.Join(m.dir, "run", "unfinished"), slog.New(slog.NewTextHandler(&m.log, nil)))
 	k.cache, k.owners, k.call = filepath.Join(m.dir, "*"), m.owners, m.call
 	k.destinations = func() ([]netip.Prefix, error) { return nil, nil }
 	k.route, k.addVeth, k.removeLinks = m.route, m.addVeth, m.removeLinks
@@ -247,7 +257,7 @@ func TestLostRoutesComeBack(t *testing.T) {
 		return pod{ID: id, Result: fmt.Appendf(nil, `{"interfaces":[{"name":%q},{"name":"eth0","sandbox":"/run/netns/x"}],"ips":[%s]}`, link, strings.Join(addresses, ","))}
 	}
 	var made []string
-	k := New("", "", filepath.Join(t.TempDir(), "attaching"), slog.New(slog.DiscardHandler))
+	k := New("", "", filepath.Join(t.TempDir(), "unfinished"), slog.New(slog.DiscardHandler))
 	k.destinations = func() ([]netip.Prefix, error) {
 		return []netip.Prefix{netip.MustParsePrefix("10.244.0.0/24"), netip.MustParsePrefix("10.244.0.2/32")}, nil
 	}
@@ -312,4 +322,26 @@ func TestUnfinishedLinkIsMadeAnew(t *testing.T) {
 		m.startKeeper()
 		m.after(time.Minute)
 	})
+}
+
+// TestUnfinishedLinkThatStays is not forgotten, whatever has left it so, and keeps no other from coming back.
+func TestUnfinishedLinkThatStays(t *testing.T) {
+	for _, cause := range []error{errKilled, errors.New("no ifb")} {
+		t.Run(cause.Error(), func(t *testing.T) {
+			onMachine(t, func(m *machine) {
+				m.attach("limited", "10.244.0.2", `"bandwidth":{"IngressRate":1000000}`)
+				m.stick("limited")
+				m.set(cause, "a", "b")
+				m.after(time.Minute, "link limited")
+				m.set(nil, "a", "b")
+				m.attach("plain", "10.244.0.3", "")
+				if errors.Is(cause, errKilled) {
+					m.startKeeper()
+				}
+				m.after(time.Minute, "link plain")
+				m.stick("")
+				m.after(time.Minute, "remove limited", "link limited", "bandwidth DEL limited", "bandwidth ADD limited")
+			})
+		})
+	}
 }

@@ -59,17 +59,12 @@ func (k *Keeper) keepLinks(ctx context.Context, pods []pod) error {
 	if len(pods) == 0 {
 		return nil
 	}
-	if err := k.removeUnfinished(pods); err != nil {
-		return err
-	}
+	pods, errs := k.removeUnfinished(pods)
 	routed, err := k.destinations()
 	if err != nil {
-		return err
+		return errors.Join(append(errs, err)...)
 	}
-	var (
-		errs []error
-		lost []pod
-	)
+	var lost []pod
 	for _, p := range pods {
 		switch made, err := k.keepRoutes(p.result(), routed); {
 		case errors.Is(err, host.ErrNoLink):
@@ -117,10 +112,7 @@ func (p pod) holdsAddresses(dir string) bool {
 
 // attach gives a pod its link again, with what the later plugins have done to that. portmap finds the link by the routes.
 func (k *Keeper) attach(ctx context.Context, p pod) error {
-	_ = host.WriteFile(k.attaching, []byte(p.ID), 0o600) // a machine without room for that repairs all the same
-	err := k.makeLink(ctx, p)
-	_ = os.Remove(k.attaching) // if it stays, the link is made once more
-	if err != nil {
+	if err := k.makeLink(ctx, p); err != nil {
 		return err
 	}
 	if _, err := k.keepRoutes(p.result(), nil); err != nil || !p.hasPorts() {
@@ -129,30 +121,44 @@ func (k *Keeper) attach(ctx context.Context, p pod) error {
 	return k.restore(ctx, p)
 }
 
-// makeLink leaves none without its limits: the next look tries again.
+// makeLink leaves none without its addresses and limits, unless that is marked: the next look tries again.
 func (k *Keeper) makeLink(ctx context.Context, p pod) error {
 	v, err := p.veth()
 	if err != nil {
 		return err
 	}
-	if err := k.addVeth(v); err != nil || p.Capabilities.Bandwidth == nil {
-		return err
+	_ = host.WriteFile(k.mark(p), nil, 0o600) // a machine without room for that repairs all the same
+	if err = k.addVeth(v); err == nil && p.Capabilities.Bandwidth != nil {
+		if err := k.repeat(ctx, bandwidth, p); err != nil {
+			return errors.Join(err, k.discard(p))
+		}
 	}
-	if err := k.repeat(ctx, bandwidth, p); err != nil {
-		return errors.Join(err, k.removeLinks(v.Name))
+	_ = os.Remove(k.mark(p)) // if it stays, the link is made once more
+	return err
+}
+
+// mark is the file that is there while a pod's link may lack addresses or limits. Such a link looks whole.
+func (k *Keeper) mark(p pod) string { return filepath.Join(k.unfinished, p.ID) }
+
+// discard removes a pod's link, and then its mark.
+func (k *Keeper) discard(p pod) error {
+	if err := k.removeLinks(p.result().link()); err != nil {
+		return fmt.Errorf("cannot remove the unfinished link of the sandbox %s: %w", p.ID, err)
 	}
+	_ = os.Remove(k.mark(p)) // as in makeLink
 	return nil
 }
 
-// removeUnfinished removes the link that a Keeper was making as it was killed. That may lack addresses or limits, and would look whole.
-func (k *Keeper) removeUnfinished(pods []pod) error {
-	id, _ := os.ReadFile(k.attaching) // as a rule there is none
-	i := slices.IndexFunc(pods, func(p pod) bool { return p.ID == string(id) && p.result().link() != "" })
-	if len(id) == 0 || i < 0 {
-		return nil
+// removeUnfinished removes the links that are marked, as by a Keeper that was killed. It returns the pods without those whose link stays.
+func (k *Keeper) removeUnfinished(pods []pod) (rest []pod, errs []error) {
+	for _, p := range pods {
+		if _, err := os.Stat(k.mark(p)); err == nil && p.result().link() != "" {
+			if err := k.discard(p); err != nil {
+				errs = append(errs, err)
+				continue
+			}
+		}
+		rest = append(rest, p)
 	}
-	if err := k.removeLinks(pods[i].result().link()); err != nil {
-		return fmt.Errorf("cannot remove the unfinished link of the sandbox %s: %w", id, err)
-	}
-	return os.Remove(k.attaching)
+	return rest, errs
 }

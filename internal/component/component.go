@@ -82,8 +82,8 @@ const ImagesFile = RunDir + "/images-imported"
 // AddressesDir is where the CNI plugin host-local writes down which addresses of this machine's pods are taken.
 const AddressesDir = "/var/lib/cni/networks/kuorum"
 
-// AttachingFile names the pod whose link the agent is making again (ADR 0078).
-const AttachingFile = RunDir + "/attaching"
+// UnfinishedDir names the pods whose links the agent has begun to make again (ADR 0078).
+const UnfinishedDir = RunDir + "/unfinished-links"
 
 // BundleLink leads to the unpacked bundle that this machine's components use.
 // It exists only while a node's agent has run since the machine started.

@@ -339,7 +339,7 @@ func (a *Agent) work(group *errgroup.Group, ctx context.Context) { //nolint:revi
 	if a.machine.Node.Role.RunsPods() && a.machine.Spec.ConnectsPods() {
 		group.Go(func() error { return a.keepCNI(ctx) })
 		background(group, ctx, func(ctx context.Context) { a.retry(ctx, "keep NetworkPolicies", a.keepPolicies) })
-		background(group, ctx, attachment.New(filepath.Join(a.options.Bundle, "bin"), component.AddressesDir, component.AttachingFile, a.options.Log).Run)
+		background(group, ctx, attachment.New(filepath.Join(a.options.Bundle, "bin"), component.AddressesDir, component.UnfinishedDir, a.options.Log).Run)
 	}
 	background(group, ctx, a.followSpec, a.finishJoin, a.renewCertificates, a.followMoves, a.takeTurns, a.keepHistory)
 	if a.member != nil {
