@@ -31,14 +31,15 @@ func haproxy(m Machine) Component {
 // keepalived has the address here while HAProxy reaches an API server. It hands that
 // over as it stops.
 func keepalived(m Machine) Component {
-	path, router := component("keepalived.conf"), filepath.Join(RunDir, "keepalived-vrrp.pid")
+	path := component("keepalived.conf")
+	parent, router := filepath.Join(RunDir, "keepalived.pid"), filepath.Join(RunDir, "keepalived-vrrp.pid")
 	return Component{
 		Name:        "keepalived",
 		Path:        loadbalancer.KeepalivedPath,
-		Args:        []string{"--dont-fork", "--log-console", "--log-detail", "--use-file=" + path, "--pid=" + filepath.Join(RunDir, "keepalived.pid"), "--vrrp_pid=" + router},
+		Args:        []string{"--dont-fork", "--log-console", "--log-detail", "--use-file=" + path, "--pid=" + parent, "--vrrp_pid=" + router},
 		Files:       []File{balancerFile(m, loadbalancer.Keepalived, "keepalived.conf")},
 		Reload:      Reload{Signal: syscall.SIGHUP, Check: []string{loadbalancer.KeepalivedPath, "-t", "-l", "-f"}},
-		Ready:       processReady(router),
+		Ready:       childReady(parent, router),
 		Live:        processWakes(router), // each second for its script, whether it has the address or not
 		HangsAfter:  shortSilence,
 		Forks:       true,

@@ -2,6 +2,7 @@ package component
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
@@ -144,19 +145,26 @@ func fileReady(path string) func(context.Context) error {
 	}
 }
 
-// processReady probes that the process whose number is in the file at path is there, and not stopped. It is for a program that answers nobody.
-func processReady(path string) func(context.Context) error {
+// childReady probes that the process whose number is in the file at path is there, not stopped, and a child of the one in the file
+// at parent: one whose parent was killed lives on for a moment. It is for a program that answers nobody.
+func childReady(parent, path string) func(context.Context) error {
 	return func(context.Context) error {
+		ppid, errParent := readPID(parent)
 		pid, err := readPID(path)
-		if err == nil && host.Stopped(pid) {
+		switch {
+		case err != nil || errParent != nil:
+			return cmp.Or(errParent, err)
+		case host.Stopped(pid):
 			return fmt.Errorf("the process that %s names stands still, or has gone", path)
+		case host.Parent(pid) != ppid:
+			return fmt.Errorf("the process that %s names is left of an earlier start", path)
 		}
-		return err
+		return nil
 	}
 }
 
-// processWakes waits until that process has gone to sleep once more, and so has woken. It is for one with a timer: stopped, deadlocked or in an
-// endless loop it does not.
+// processWakes waits until the process whose number is in the file at path has gone to sleep once more, and so has woken. It is for one with
+// a timer: stopped, deadlocked or in an endless loop it does not.
 func processWakes(path string) func(context.Context) error {
 	return func(ctx context.Context) error {
 		pid, err := readPID(path)

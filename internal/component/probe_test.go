@@ -174,6 +174,27 @@ func TestDefragmentingIsNoHang(t *testing.T) {
 	}
 }
 
+// TestChildOfAnotherIsNotReady: that of a keepalived which was killed lives on for a moment, and its file names it still.
+func TestChildOfAnotherIsNotReady(t *testing.T) {
+	t.Parallel()
+	named := func(pid int) string {
+		path := filepath.Join(t.TempDir(), "pid")
+		if err := os.WriteFile(path, []byte(strconv.Itoa(pid)+"\n"), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		return path
+	}
+	own := named(os.Getpid())
+	if err := childReady(named(os.Getppid()), own)(t.Context()); err != nil {
+		t.Errorf("with its parent: %v", err)
+	}
+	for name, parent := range map[string]string{"another": own, "none": filepath.Join(t.TempDir(), "pid")} {
+		if childReady(parent, own)(t.Context()) == nil {
+			t.Errorf("it is ready with %s for a parent", name)
+		}
+	}
+}
+
 // TestProcessWakes: only a probe that lasts until its end counts as silence.
 func TestProcessWakes(t *testing.T) {
 	t.Parallel()

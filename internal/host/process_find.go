@@ -32,6 +32,12 @@ func Stopped(pid int) bool {
 	return err != nil || s.state == 'T' || s.dead()
 }
 
+// Parent is the number of a process's parent; 0 for one that has gone.
+func Parent(pid int) int {
+	s, _ := readStat(pid) // empty then
+	return s.parent
+}
+
 // Sleeps is how often the first thread of a process has given up its processor by itself. It fails for one that has gone.
 func Sleeps(pid int) (uint64, error) {
 	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
