@@ -94,6 +94,25 @@ func TestBackoffIsTold(t *testing.T) {
 	}
 }
 
+// TestWhatHasEndedIsNotReady, also while its last probe has not returned: who waits after a restart means the next.
+func TestWhatHasEndedIsNotReady(t *testing.T) {
+	f := &fakeSystem{}
+	lingers := func(ctx context.Context) error {
+		<-ctx.Done()
+		<-time.After(100 * ms)
+		return ctx.Err()
+	}
+	inBubble(t, f, []Process{{Name: "a", HangsAfter: time.Minute, Live: lingers}}, func(t *testing.T, s *Supervisor) {
+		pass(livenessPeriod + time.Second)
+		if err := errors.Join(s.Restart(t.Context(), "a", nil), s.Wait(t.Context())); err != nil {
+			t.Error(err)
+		}
+		if len(f.startTimes()) != 2 {
+			t.Errorf("the next has not started, and it is %+v", s.States())
+		}
+	}, mustStop)
+}
+
 func TestStartsAreTold(t *testing.T) {
 	f, told := &fakeSystem{}, make(chan string, 10)
 	starting := func(context.Context) func() {

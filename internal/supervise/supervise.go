@@ -220,9 +220,18 @@ func (s *Supervisor) States() []State {
 	defer s.mu.Unlock()
 	states := make([]State, 0, len(s.units))
 	for _, u := range s.units {
-		states = append(states, u.state)
+		states = append(states, u.present())
 	}
 	return states
+}
+
+// present is the unit's state, but not ready if its child has ended and keep has yet to note that. It is called under the lock.
+func (u *unit) present() State {
+	st := u.state
+	if st.Phase == PhaseReady && u.child != nil && u.child.ended() {
+		st.Phase, st.Message = PhaseBackoff, u.child.ExitText()
+	}
+	return st
 }
 
 // Wait blocks until all named processes, or all if there are no names, are
