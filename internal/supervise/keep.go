@@ -72,7 +72,9 @@ func (s *Supervisor) keep(ctx context.Context, u *unit) {
 		if c != nil && c.asked.Load() || c == nil && s.heldUntil(u) != nil { // no failure
 			continue
 		}
-		k.failures++
+		if k.failures++; c == nil { // attend has told of one that ran
+			s.tellDeath(ctx, u, k.began, Backoff(k.failures))
+		}
 		if !s.pause(ctx, u, Backoff(k.failures)) {
 			return
 		}

@@ -94,6 +94,25 @@ func TestBackoffIsTold(t *testing.T) {
 	}
 }
 
+// TestFailedStartsAreTold: a leader whose next cannot start, as on a full disk, stays away like one that keeps dying.
+func TestFailedStartsAreTold(t *testing.T) {
+	f, told := &fakeSystem{}, make(chan time.Duration, 10)
+	died := func(_ context.Context, _ time.Time, backoff time.Duration) { told <- backoff }
+	inBubble(t, f, []Process{{Name: "a", Died: died}}, func(*testing.T, *Supervisor) {
+		f.set(func() { f.missing = syscall.ENOSPC })
+		f.last.die("signal: killed")
+		pass(time.Second)
+	}, mustStop)
+	var got []time.Duration
+	for len(told) > 0 {
+		got = append(got, <-told)
+	}
+	slices.Sort(got) // the death and the first start are at one time
+	if diff := cmp.Diff([]time.Duration{0, 0, 250 * ms, 500 * ms, time.Second}, got); diff != "" {
+		t.Errorf("the first is of the supervisor's start (-want +got):\n%s", diff)
+	}
+}
+
 // TestWhatHasEndedIsNotReady, also while its last probe has not returned: who waits after a restart means the next.
 func TestWhatHasEndedIsNotReady(t *testing.T) {
 	f := &fakeSystem{}

@@ -82,7 +82,7 @@ type Process struct {
 	// gets 3 s for what that should do first. It must return soon after its context is done. May be nil.
 	Ending func(context.Context)
 	// Died is told that a process of the unit is dead, and when that was seen: one
-	// that ended by itself, had to be killed, or was restarted. A Run that finds
+	// that ended by itself, had to be killed, was restarted, or could not start. A Run that finds
 	// none running as it starts tells so too, whether there was one before or not.
 	// It is called once for each of them, with a time before the start of the next,
 	// in a goroutine of its own unless somebody waits for it (Stop, Restart), and must
