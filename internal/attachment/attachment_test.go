@@ -92,6 +92,9 @@ func (m *machine) owners(f nftable.Family) ([]string, error) {
 // errKilled is no failure of a plugin: the Keeper that calls one ends there and then.
 var errKilled = errors.New("killed")
 
+// errHalfMade is none either: a link is made, gets no addresses, and stays.
+var errHalfMade = errors.New("half made")
+
 func (m *machine) call(_ context.Context, plugin, command string, p pod) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -115,6 +118,9 @@ func (m *machine) addVeth(v host.Veth) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.links[v.Name], m.calls = v, append(m.calls, "link "+v.Name)
+	if errors.Is(m.broken, errHalfMade) {
+		return m.broken
+	}
 	return nil
 }
 
@@ -326,7 +332,7 @@ func TestUnfinishedLinkIsMadeAnew(t *testing.T) {
 
 // TestUnfinishedLinkThatStays is not forgotten, whatever has left it so, and keeps no other from coming back.
 func TestUnfinishedLinkThatStays(t *testing.T) {
-	for _, cause := range []error{errKilled, errors.New("no ifb")} {
+	for _, cause := range []error{errKilled, errHalfMade, errors.New("no ifb")} {
 		t.Run(cause.Error(), func(t *testing.T) {
 			onMachine(t, func(m *machine) {
 				m.attach("limited", "10.244.0.2", `"bandwidth":{"IngressRate":1000000}`)

@@ -129,12 +129,13 @@ func (k *Keeper) makeLink(ctx context.Context, p pod) error {
 	}
 	_ = host.WriteFile(k.mark(p), nil, 0o600) // a machine without room for that repairs all the same
 	if err = k.addVeth(v); err == nil && p.Capabilities.Bandwidth != nil {
-		if err := k.repeat(ctx, bandwidth, p); err != nil {
-			return errors.Join(err, k.discard(p))
-		}
+		err = k.repeat(ctx, bandwidth, p)
+	}
+	if err != nil {
+		return errors.Join(err, k.discard(p))
 	}
 	_ = os.Remove(k.mark(p)) // if it stays, the link is made once more
-	return err
+	return nil
 }
 
 // mark is the file that is there while a pod's link may lack addresses or limits. Such a link looks whole.
