@@ -15,7 +15,7 @@ const (
 	takeover  = 5 * time.Second // how long the former leader stays away for the next
 	lookEvery = 50 * time.Millisecond
 	ready     = "ready"
-	// longBackoff is from when on it pays to start a standby again for a dead leader: that takes about half as long.
+	// longBackoff is from when on it pays to start a standby again for a dead leader: in a small cluster that takes half as long.
 	longBackoff = time.Second
 )
 
@@ -149,12 +149,27 @@ func (h Hand) await(ctx context.Context, to string) (string, error) {
 	}
 }
 
-// Vacant tells whether to have another server's standby start again for a process that has died, and whose next is held
-// back for so long: it is if that is a second or more, and the lease is known to be free. It may block until ctx ends.
-func Vacant(ctx context.Context, api API, e cluster.LeaderElection, backoff time.Duration) bool {
+// Vacant tells whether to have another server's standby start again for a process that died then, and whose next is held back
+// for so long: it is if that is a second or more and not over, and the lease is known to be free. It may block until ctx ends.
+func Vacant(ctx context.Context, api API, e cluster.LeaderElection, died time.Time, backoff time.Duration) bool {
 	if backoff < longBackoff {
 		return false
 	}
 	r, err := Read(ctx, api, e)
-	return err == nil && r.Identity == ""
+	return err == nil && r.Identity == "" && time.Since(died) < backoff
+}
+
+// Spare is the first server but dead whose standby of a program is ready, if one more is. The last is never given up for speed:
+// what keeps one from starting may keep all, and one that runs takes the lease at its next look.
+func Spare(spec *cluster.Spec, reports []cluster.NodeReport, program, dead string) (cluster.Node, bool) {
+	var fit []cluster.Node
+	for _, n := range spec.Servers() {
+		if n.Name != dead && unfit(reports, n.Name, program) == "" {
+			fit = append(fit, n)
+		}
+	}
+	if len(fit) < 2 {
+		return cluster.Node{}, false
+	}
+	return fit[0], true
 }

@@ -47,7 +47,7 @@ func (a *Agent) mourn(processes []supervise.Process) []supervise.Process {
 		if e, ok := elections[p.Name]; ok {
 			processes[i].Died = lease.Latest(e, func(ctx context.Context, at time.Time, backoff time.Duration) {
 				a.releaseLease(ctx, p.Name, e, at)
-				a.fillVacancy(ctx, p.Name, e, backoff)
+				a.fillVacancy(ctx, p.Name, e, at, backoff)
 			})
 		}
 	}
@@ -71,16 +71,19 @@ func (a *Agent) releaseLease(ctx context.Context, program string, e cluster.Lead
 }
 
 // fillVacancy keeps a free lease from waiting for a program that dies again and again, or for a standby's next look.
-func (a *Agent) fillVacancy(ctx context.Context, program string, e cluster.LeaderElection, backoff time.Duration) {
+func (a *Agent) fillVacancy(ctx context.Context, program string, e cluster.LeaderElection, died time.Time, backoff time.Duration) {
 	ctx, cancel := context.WithTimeout(ctx, yieldPatience)
 	defer cancel()
-	if !lease.Vacant(ctx, a.server.leases, e, backoff) || !a.hasHeirs() {
+	vacant := func() bool { return lease.Vacant(ctx, a.server.leases, e, died, backoff) }
+	if !vacant() || !a.hasHeirs() {
 		return
 	}
-	heir, err := a.heir(ctx, agent.LeadOrder{Program: program})
-	if err == nil {
-		err = a.callStandby(ctx, program, heir)
+	spec := a.spec.Load()
+	heir, ok := lease.Spare(spec, a.agents.Reports(ctx, spec.Servers()), program, a.machine.Node.Name)
+	if !ok || !vacant() { // a silent server's report is waited for
+		return
 	}
+	err := a.callStandby(ctx, program, heir)
 	a.options.Log.Info("a standby is called for a component that keeps dying", "component", program, "of", heir.Name, "error", err)
 }
 

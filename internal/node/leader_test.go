@@ -157,14 +157,17 @@ func TestMourn(t *testing.T) {
 	}
 }
 
-// twoSchedulers is a village in which cp1 leads and cp2 stands by. Real processes stand for the schedulers; a start of one
+// schedulers is a village of so many servers, in which cp1 leads and the others stand by. Real processes stand for the schedulers; a start of one
 // takes a lease that is free, as upstream's does. Nothing else does.
-func twoSchedulers(t *testing.T) (*village, *election) {
+func schedulers(t *testing.T, servers int) (*village, *election) {
 	t.Helper()
-	v := newVillage(t)
-	e := &election{}
-	for _, name := range []string{"cp1", "cp2"} {
-		a := v.agents[name]
+	spec, err := cluster.New("demo", servers, 1)
+	if err != nil {
+		t.Fatal(err)
+	}
+	v, e := newVillageOf(t, spec), &election{}
+	for _, n := range spec.Servers() {
+		name, a := n.Name, v.agents[n.Name]
 		_, a.server.api = testAPI(t, func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusInternalServerError) })
 		a.server.leases = e
 		a.options.Log = slog.New(slog.NewTextHandler(t.Output(), nil))
@@ -210,26 +213,36 @@ func twoSchedulers(t *testing.T) (*village, *election) {
 	return v, e
 }
 
-// TestVacancyIsFilled: the standby starts again only for a free lease that the dead one's next would leave so for long.
+// TestVacancyIsFilled: a standby starts again only for a free lease that the dead one's next would leave so for long, and
+// only while another stands by: what keeps one from starting may keep all.
 func TestVacancyIsFilled(t *testing.T) {
-	v, e := twoSchedulers(t)
+	v, e := schedulers(t, 3)
 	died := v.agents["cp1"].mourn([]supervise.Process{{Name: cluster.SchedulerName}})[0].Died
 	standby := v.agents["cp2"].supervisor.States()[0].PID
-	for _, c := range []struct {
-		holder  string
-		backoff time.Duration
-	}{{"cp1_1", 500 * time.Millisecond}, {"cp3_1", 10 * time.Second}} {
-		e.take(c.holder, time.Now())
-		if died(t.Context(), time.Now(), c.backoff); v.agents["cp2"].supervisor.States()[0].PID != standby {
-			t.Fatalf("%+v: the standby was ended", c)
+	leftAlone := func(why, holder string, ago, backoff time.Duration) {
+		t.Helper()
+		e.take(holder, time.Now().Add(-ago))
+		if died(t.Context(), time.Now().Add(-ago), backoff); v.agents["cp2"].supervisor.States()[0].PID != standby {
+			t.Fatalf("the standby was ended, though %s", why)
 		}
 	}
-	e.take("cp1_1", time.Now())
-	died(t.Context(), time.Now(), time.Second)
+	leftAlone("the next starts soon", "cp1_1", 0, 500*time.Millisecond)
+	leftAlone("the pause is over", "cp1_1", time.Minute, 10*time.Second)
+	leftAlone("another leads", "cp3_1", 0, time.Minute)
 	limited, done := context.WithTimeout(t.Context(), 20*time.Second)
 	defer done()
-	for e.of() != "cp2_2" {
-		if !pause.For(limited, 10*time.Millisecond) {
+	if err := v.agents["cp3"].supervisor.Restart(limited, cluster.SchedulerName, func(context.Context) error {
+		leftAlone("it is the last", "cp1_1", 0, time.Minute)
+		e.take("cp1_1", time.Now()) // or cp3 takes it as it starts
+		return nil
+	}); err != nil {
+		t.Fatal(err)
+	}
+	if err := v.agents["cp3"].supervisor.Wait(limited); err != nil {
+		t.Fatal(err)
+	}
+	for e.of() != "cp2_2" { // on a busy host a report may come too late
+		if died(limited, time.Now(), time.Minute); !pause.For(limited, 10*time.Millisecond) {
 			t.Fatalf("%q leads", e.of())
 		}
 	}
@@ -237,7 +250,7 @@ func TestVacancyIsFilled(t *testing.T) {
 
 // TestHandOver: cp1 leads and is asked to hand over, over the agents' API.
 func TestHandOver(t *testing.T) {
-	v, e := twoSchedulers(t)
+	v, e := schedulers(t, 2)
 	began := time.Now()
 	pid := func(name string) int { return v.agents[name].supervisor.States()[0].PID }
 	// Both are awaited: the heir's stand-in has the lease a moment before its process runs.
