@@ -68,8 +68,8 @@ type Config struct {
 	Lull func(context.Context) (end func())
 }
 
-// Dial prepares to ask members. It connects to nobody and does not block; the
-// first question does.
+// Dial prepares to ask members. It begins to connect to each, and does not wait
+// for that; the first question does.
 func Dial(config Config) (*Client, error) {
 	if len(config.Endpoints) == 0 {
 		return nil, errors.New("cannot prepare for etcd: no endpoints")
@@ -80,6 +80,7 @@ func Dial(config Config) (*Client, error) {
 		if err != nil {
 			return nil, errors.Join(fmt.Errorf("cannot prepare for etcd at %s: %w", endpoint, err), c.Close())
 		}
+		client.ActiveConnection().Connect() // also to one that is asked only when others fail
 		c.members = append(c.members, member{endpoint: endpoint, tls: config.TLS, client: client})
 	}
 	return c, nil
@@ -119,7 +120,7 @@ func (c *Client) Close() error {
 }
 
 // Unreachable tells that the last attempt to connect has failed with every member. It asks nobody, and does not block.
-// Once a question was put, attempts go on by themselves.
+// Attempts go on by themselves.
 func (c *Client) Unreachable() bool {
 	return !slices.ContainsFunc(c.members, func(m member) bool {
 		return m.client.ActiveConnection().GetState() != connectivity.TransientFailure

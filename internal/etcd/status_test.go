@@ -27,7 +27,7 @@ func TestStatusOfAHealthyMember(t *testing.T) {
 		ID:         got.Members[0].ID,
 		Cluster:    got.Cluster,
 		Leader:     got.ID,
-		Version:    "3.6.16",
+		Version:    "3.6.18",
 		Revision:   3,
 		QuotaBytes: 100_000_000,
 		Members:    []cluster.EtcdMember{{ID: got.ID, Name: "m1", PeerURLs: []string{s.peer}, ClientURLs: []string{s.client}}},

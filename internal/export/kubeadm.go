@@ -14,7 +14,7 @@ import (
 // Versions of what is installed from elsewhere: those of upstream/*/go.mod.
 const (
 	kubernetesVersion = "v1.36.3"
-	flannelVersion    = "v0.28.4"
+	flannelVersion    = "v0.29.0"
 )
 
 // Stand-ins for what only a running cluster can say. They have the form of the real ones,

@@ -186,16 +186,16 @@ func (c *Client) open(ctx context.Context, via *http.Client, r request) (io.Read
 		return resp.Body, nil
 	}
 	defer resp.Body.Close()
-	if resp.StatusCode == http.StatusUnauthorized {
-		// The certificate that this connection has shown may have ended since. Nobody uses a connection again whose
-		// answer was not read, and the next one shows the certificate that there is then.
-		return nil, errors.New(resp.Status)
-	}
 	answer, err := io.ReadAll(io.LimitReader(resp.Body, maxAnswer))
 	if err != nil {
 		return nil, err
 	}
 	switch resp.StatusCode {
+	case http.StatusUnauthorized:
+		// The certificate that this connection has shown may have ended since. It is idle now that its
+		// answer is read, and the next one shows the certificate that there is then.
+		via.CloseIdleConnections()
+		return nil, errors.New(resp.Status)
 	case http.StatusNotFound:
 		return nil, ErrNotFound
 	case http.StatusForbidden:

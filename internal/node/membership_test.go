@@ -408,6 +408,7 @@ func TestLeaveAnswersFirst(t *testing.T) {
 // takes long to answer is not.
 func TestSlowStrangers(t *testing.T) {
 	const requestPatience = 10 * time.Second
+	const lingering = requestPatience + 500*time.Millisecond // net/http lets its answer be read before it closes on unread bytes
 	slow := agent.Handle(func(r *http.Request, _ membership.Request) (nothing, error) {
 		<-time.After(10 * requestPatience)
 		return nothing{}, r.Context().Err()
@@ -422,8 +423,8 @@ func TestSlowStrangers(t *testing.T) {
 		"a long answer":        {slow, post + "2\r\n\r\n{}", http.StatusOK, 10 * requestPatience},
 		"to a question":        {slow, "GET / HTTP/1.0\r\n\r\n", http.StatusOK, 10 * requestPatience},
 		"half a request":       {slow, post + "2\r\n\r\n{", http.StatusBadRequest, requestPatience},
-		"one that is not read": {membersOnly(slow), "POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 2\r\n\r\n", http.StatusUnauthorized, requestPatience},
-		"more than is read":    {agent.Handle(func(*http.Request, nothing) (nothing, error) { return nothing{}, nil }), "POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 9\r\n\r\n{}", http.StatusOK, requestPatience},
+		"one that is not read": {membersOnly(slow), "POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 2\r\n\r\n", http.StatusUnauthorized, lingering},
+		"more than is read":    {agent.Handle(func(*http.Request, nothing) (nothing, error) { return nothing{}, nil }), "POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 9\r\n\r\n{}", http.StatusOK, lingering},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

@@ -237,7 +237,7 @@ func TestRelayLeadsNowhereElse(t *testing.T) {
 	}))
 	defer registry.Close()
 	relay := NewRelay(func(ctx context.Context, network, address string) (net.Conn, error) {
-		if strings.HasPrefix(address, "example.local:") { // the registry is somewhere else, as far as anybody can tell
+		if strings.HasPrefix(address, "example.localhost:") { // the registry is somewhere else, as far as anybody can tell
 			address = registry.Listener.Addr().String()
 			conn, err := (&net.Dialer{}).DialContext(ctx, network, address)
 			return distant{conn}, err
@@ -245,7 +245,7 @@ func TestRelayLeadsNowhereElse(t *testing.T) {
 		return (&net.Dialer{}).DialContext(ctx, network, address)
 	})
 	w := httptest.NewRecorder()
-	relay.ServeHTTP(w, httptest.NewRequest(http.MethodGet, "/v2/a/b/manifests/1?ns=example.local:80", nil))
+	relay.ServeHTTP(w, httptest.NewRequest(http.MethodGet, "/v2/a/b/manifests/1?ns=example.localhost:80", nil))
 	if w.Code != http.StatusForbidden || strings.Contains(w.Body.String(), "secret") || !strings.Contains(w.Body.String(), "this computer's own") {
 		t.Errorf("%d, %s", w.Code, w.Body)
 	}
@@ -257,7 +257,7 @@ func TestRelayForgetsTheWayHome(t *testing.T) {
 	secret := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, "secret") }))
 	defer secret.Close()
 	_, port, _ := net.SplitHostPort(secret.Listener.Addr().String())
-	for _, target := range []string{secret.URL, "http://example.local:" + port} {
+	for _, target := range []string{secret.URL, "http://example.localhost:" + port} {
 		registry := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
 			if strings.Contains(req.URL.Path, "manifests") {
 				http.Redirect(w, req, target+"/api", http.StatusFound)
@@ -265,18 +265,18 @@ func TestRelayForgetsTheWayHome(t *testing.T) {
 		}))
 		relay := NewRelay(func(ctx context.Context, network, address string) (net.Conn, error) {
 			switch {
-			case strings.HasPrefix(address, "example.local:") && !strings.HasSuffix(address, port):
+			case strings.HasPrefix(address, "example.localhost:") && !strings.HasSuffix(address, port):
 				conn, err := (&net.Dialer{}).DialContext(ctx, network, registry.Listener.Addr().String())
 				return distant{conn}, err
-			case strings.HasPrefix(address, "example.local:"): // it has another address by now
+			case strings.HasPrefix(address, "example.localhost:"): // it has another address by now
 				address = secret.Listener.Addr().String()
 			}
 			return (&net.Dialer{}).DialContext(ctx, network, address)
 		})
-		for _, from := range []string{secret.Listener.Addr().String(), "example.local:80"} {
+		for _, from := range []string{secret.Listener.Addr().String(), "example.localhost:80"} {
 			w := httptest.NewRecorder()
 			relay.ServeHTTP(w, httptest.NewRequest(http.MethodGet, "/v2/a/b/manifests/1?ns="+from, nil))
-			if from == "example.local:80" && (w.Code != http.StatusForbidden || strings.Contains(w.Body.String(), "secret")) {
+			if from == "example.localhost:80" && (w.Code != http.StatusForbidden || !strings.Contains(w.Body.String(), "this computer's own")) {
 				t.Errorf("%s: %d, %s", target, w.Code, w.Body)
 			}
 		}

@@ -43,11 +43,11 @@ words:
 
 func TestUnmarshalRefuses(t *testing.T) {
 	for text, want := range map[string]string{
-		"id: [":           "line 1",
-		"id: 1\nid: 2":    "already defined",
-		"id: many":        "cannot unmarshal string",
-		"inner: {1: one}": "JSON cannot say",
-		"ids: 1":          `unknown field "ids"`,
+		"id: [":        "line 1",
+		"id: 1\nid: 2": "already defined",
+		"id: many":     "cannot unmarshal string",
+		"id: .inf":     "JSON cannot say",
+		"ids: 1":       `unknown field "ids"`,
 	} {
 		if err := UnmarshalStrict([]byte(text), new(sample)); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: %v, want %s", text, err, want)

@@ -1,13 +1,9 @@
 module kuorum/test/conformance
 
-go 1.26.0
+go 1.27.0
 
 require (
 	github.com/google/go-containerregistry v0.20.7
-	k8s.io/kubernetes v1.36.3 // indirect
-)
-
-require (
 	golang.org/x/crypto v0.47.0
 	sigs.k8s.io/yaml v1.6.0
 )
@@ -162,6 +158,7 @@ require (
 	k8s.io/kube-scheduler v0.0.0 // indirect
 	k8s.io/kubectl v0.0.0 // indirect
 	k8s.io/kubelet v0.36.3 // indirect
+	k8s.io/kubernetes v1.36.3 // indirect
 	k8s.io/mount-utils v0.0.0 // indirect
 	k8s.io/pod-security-admission v0.0.0 // indirect
 	k8s.io/sample-apiserver v0.36.3 // indirect

@@ -1,6 +1,6 @@
 module kuorum/upstream/crictl
 
-go 1.26.2
+go 1.27.0
 
 tool sigs.k8s.io/cri-tools/cmd/crictl
 

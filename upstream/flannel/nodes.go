@@ -47,7 +47,8 @@ func newNodes(ctx context.Context, kubeconfig string, network *subnet.Config) (n
 	return nodes{own, newPeers(network)}, err
 }
 
-// WatchLeases sends what becomes of the other machines until ctx ends, and then closes receiver.
+// WatchLeases sends what becomes of the other machines until ctx ends, and then closes receiver. It sends events and
+// no snapshot, for which the backend would delete the routes of all machines that are not in it: the first list may be old.
 func (n nodes) WatchLeases(ctx context.Context, receiver chan []lease.LeaseWatchResult) error {
 	defer close(receiver)
 	for events := n.peers.next(ctx); events != nil; events = n.peers.next(ctx) {
