@@ -241,7 +241,8 @@ func (w *way) cpu() (time.Duration, error) {
 		return 0, err
 	}
 	const user, system = 11, 12 // after the name, which is in brackets and may have blanks
-	fields := strings.Fields(string(text[strings.LastIndexByte(string(text), ')')+1:]))
+	_, rest, _ := strings.CutLast(string(text), ")")
+	fields := strings.Fields(rest)
 	if len(fields) <= system {
 		return 0, fmt.Errorf("cannot read the times of process %d", w.pid)
 	}

@@ -199,11 +199,10 @@ func (p *prober) note(kind string, err error) {
 
 // lastWords leaves out addresses, which differ each time.
 func lastWords(err error) string {
-	text := err.Error()
-	if i := strings.LastIndex(text, ": "); i >= 0 {
-		text = text[i+2:]
+	if _, last, found := strings.CutLast(err.Error(), ": "); found {
+		return last
 	}
-	return text
+	return err.Error()
 }
 
 func (p *prober) do(ctx context.Context, client *http.Client, method, path, body string) error {

@@ -19,7 +19,6 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 	corev1 "k8s.io/api/core/v1"
-	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/types"
 
 	"kuorum/internal/kubeapi"
@@ -212,7 +211,7 @@ func (s *store) read(body string, into any) {
 func (s *store) author(name string, change func(*corev1.Service)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	next := &corev1.Service{ObjectMeta: metav1.ObjectMeta{Namespace: "default", Name: name, UID: types.UID(fmt.Sprint(s.version))}}
+	next := &corev1.Service{Namespace: "default", Name: name, UID: types.UID(fmt.Sprint(s.version))}
 	if old := s.services[name]; old != nil {
 		next = old.DeepCopy()
 	}

@@ -38,10 +38,8 @@ func wellWorldExternal(t *testing.T, members, servers, workers int) *world {
 		for i, m := range list {
 			s.External.Endpoints = append(s.External.Endpoints, cluster.EtcdEndpoint{
 				URL: w.spec.Spec.Etcd.External.Endpoints[i],
-				EtcdStatus: cluster.EtcdStatus{
-					ID: m.ID, Leader: idOf("m1"), Version: "3.6.0", Term: 5, RaftIndex: 100_000, AppliedIndex: 100_000,
-					DBBytes: 20 * mib, DBUsedBytes: 15 * mib, QuotaBytes: 2 * gib, Members: list,
-				},
+				ID:  m.ID, Leader: idOf("m1"), Version: "3.6.0", Term: 5, RaftIndex: 100_000, AppliedIndex: 100_000,
+				DBBytes: 20 * mib, DBUsedBytes: 15 * mib, QuotaBytes: 2 * gib, Members: list,
 			})
 		}
 	}

@@ -193,13 +193,11 @@ func componentScenes() []scene {
 }
 
 func otherScenes() []scene {
-	stale := func(name string) func(*world) {
-		return func(w *world) {
-			for _, node := range []string{"cp1", "cp2", "cp3"} {
-				for i := range w.node(node).Leaders {
-					if l := &w.node(node).Leaders[i]; l.Name == name {
-						l.Renewed = noon().Add(-time.Minute)
-					}
+	stale := func(w *world) {
+		for _, node := range []string{"cp1", "cp2", "cp3"} {
+			for i := range w.node(node).Leaders {
+				if l := &w.node(node).Leaders[i]; l.Name == "kube-scheduler" {
+					l.Renewed = noon().Add(-time.Minute)
 				}
 			}
 		}
@@ -245,12 +243,12 @@ func otherScenes() []scene {
 		{name: "a lease that was given up", change: given(6 * time.Second), state: cluster.StateHealthy},
 		{name: "a lease that was given up, and nobody takes it", change: given(7 * time.Second), state: cluster.StateDegraded, want: []string{"warning no-lease-holder"}},
 		{name: "two versions", workers: 1, change: func(w *world) { w.node("w1").Version = "v2" }, state: cluster.StateHealthy, want: []string{"info version-differs"}},
-		{name: "a lease nobody renews", change: stale("kube-scheduler"), state: cluster.StateDegraded, want: []string{"warning no-lease-holder"}},
+		{name: "a lease nobody renews", change: stale, state: cluster.StateDegraded, want: []string{"warning no-lease-holder"}},
 		{name: "a lease that one node sees late", change: func(w *world) {
 			w.node("cp1").Leaders[0].Renewed = noon().Add(-time.Minute)
 		}, state: cluster.StateHealthy},
 		{name: "a lease nobody renews since no program runs", change: func(w *world) {
-			stale("kube-scheduler")(w)
+			stale(w)
 			for _, node := range []string{"cp1", "cp2", "cp3"} {
 				w.phase(node, phaseStarting, "kube-scheduler")
 			}
@@ -258,11 +256,11 @@ func otherScenes() []scene {
 			"warning component-down cp1", "warning component-down cp2", "warning component-down cp3",
 		}},
 		{name: "a lease nobody can renew", change: func(w *world) {
-			stale("kube-scheduler")(w)
+			stale(w)
 			w.follow("", 5, "cp1", "cp2", "cp3")
 		}, state: cluster.StateNoQuorum, want: []string{"critical no-quorum"}},
 		{name: "a lease renewed by a clock that is behind", change: func(w *world) {
-			stale("kube-scheduler")(w)
+			stale(w)
 			w.report("cp2").ClockOffset = cluster.Duration(-58 * time.Second)
 		}, state: cluster.StateDegraded, want: []string{"warning clock-off cp2"}},
 	}

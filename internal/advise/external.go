@@ -65,7 +65,7 @@ func (v *view) endpointsAsMembers() []member {
 	var list []member
 	for _, endpoint := range v.spec.Spec.Etcd.External.Endpoints {
 		name := strings.TrimPrefix(endpoint, "https://")
-		list = append(list, member{EtcdMember: cluster.EtcdMember{Name: name, ClientURLs: []string{endpoint}}, name: name})
+		list = append(list, member{Name: name, ClientURLs: []string{endpoint}, name: name})
 	}
 	return list
 }

@@ -92,7 +92,7 @@ func (v *view) listMembers() []member {
 	}
 	if v.best == nil {
 		for _, n := range v.spec.EtcdNodes() {
-			list = append(list, member{EtcdMember: cluster.EtcdMember{Name: n.Name}, name: n.Name, node: n.Name})
+			list = append(list, member{Name: n.Name, name: n.Name, node: n.Name})
 		}
 		return list
 	}

@@ -261,7 +261,7 @@ func TestPartsDoNotFight(t *testing.T) {
 func TestHealthy(t *testing.T) {
 	var s endpoint.States
 	for i, state := range []endpoint.State{endpoint.Healthy, endpoint.Draining, endpoint.Refused, endpoint.Down, endpoint.Unknown} {
-		s.Backends = append(s.Backends, endpoint.BackendStatus{Backend: endpoint.Backend{Name: "x", Address: at(i+1) + ":6444"}, State: state})
+		s.Backends = append(s.Backends, endpoint.BackendStatus{Name: "x", Address: at(i+1) + ":6444", State: state})
 	}
 	want := map[string]bool{at(1): true, at(2): false, at(3): false, at(4): false}
 	if diff := cmp.Diff(want, healthy(s)); diff != "" {

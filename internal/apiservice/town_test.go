@@ -41,14 +41,14 @@ func upstreams(addresses ...string) *store {
 	name, number, protocol, ready := "https", int32(6444), corev1.ProtocolTCP, true
 	s := &store{version: 7}
 	s.slice = &discoveryv1.EndpointSlice{
-		TypeMeta:    metav1.TypeMeta{APIVersion: "discovery.k8s.io/v1", Kind: "EndpointSlice"},
-		ObjectMeta:  metav1.ObjectMeta{Name: "kubernetes", Namespace: "default", Generation: 3, Labels: map[string]string{"kubernetes.io/service-name": "kubernetes"}},
+		APIVersion: "discovery.k8s.io/v1", Kind: "EndpointSlice",
+		Name: "kubernetes", Namespace: "default", Generation: 3, Labels: map[string]string{"kubernetes.io/service-name": "kubernetes"},
 		AddressType: discoveryv1.AddressTypeIPv4, Ports: []discoveryv1.EndpointPort{{Name: &name, Port: &number, Protocol: &protocol}},
 	}
 	s.endpoints = &corev1.Endpoints{ //nolint:staticcheck // as above
-		TypeMeta:   metav1.TypeMeta{APIVersion: "v1", Kind: "Endpoints"},
-		ObjectMeta: metav1.ObjectMeta{Name: "kubernetes", Namespace: "default", Labels: map[string]string{"endpointslice.kubernetes.io/skip-mirror": "true"}},
-		Subsets:    []corev1.EndpointSubset{{Ports: []corev1.EndpointPort{{Name: name, Port: number, Protocol: protocol}}}}, //nolint:staticcheck // as above
+		APIVersion: "v1", Kind: "Endpoints",
+		Name: "kubernetes", Namespace: "default", Labels: map[string]string{"endpointslice.kubernetes.io/skip-mirror": "true"},
+		Subsets: []corev1.EndpointSubset{{Ports: []corev1.EndpointPort{{Name: name, Port: number, Protocol: protocol}}}}, //nolint:staticcheck // as above
 	}
 	for _, a := range addresses {
 		s.slice.Endpoints = append(s.slice.Endpoints, discoveryv1.Endpoint{Addresses: []string{a}, Conditions: discoveryv1.EndpointConditions{Ready: &ready}})
@@ -209,7 +209,7 @@ func (w *town) see(server, marks string) {
 	said := endpoint.States{Version: w.states[server].Version + 1}
 	for i, m := range marks {
 		state := map[rune]endpoint.State{'+': endpoint.Healthy, '-': endpoint.Down, '?': endpoint.Unknown}[m]
-		said.Backends = append(said.Backends, endpoint.BackendStatus{Backend: endpoint.Backend{Name: fmt.Sprint("cp", i+1), Address: at(i+1) + ":6444"}, State: state})
+		said.Backends = append(said.Backends, endpoint.BackendStatus{Name: fmt.Sprint("cp", i+1), Address: at(i+1) + ":6444", State: state})
 	}
 	w.states[server] = said
 	close(w.turned)
@@ -319,8 +319,7 @@ func (w *town) change(change func()) {
 // after lets time pass and tells where pods are led to then.
 func (w *town) after(d time.Duration, want string) {
 	w.t.Helper()
-	<-time.After(d)
-	synctest.Wait()
+	synctest.Sleep(d)
 	if diff := cmp.Diff(ats(want), w.api.leads()); diff != "" {
 		w.t.Errorf("after %v (-want +got):\n%s", d, diff)
 	}

@@ -160,8 +160,7 @@ func (m *machine) stick(link string) {
 // after lets time pass, in which there must be these calls.
 func (m *machine) after(d time.Duration, want ...string) {
 	m.t.Helper()
-	<-time.After(d)
-	synctest.Wait()
+	synctest.Sleep(d)
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if diff := cmp.Diff(want, m.calls); diff != "" {

@@ -24,8 +24,8 @@ func threeMembers() advise.Etcd {
 	e := advise.Etcd{Known: true, State: cluster.StateHealthy, Leader: "cp2"}
 	for i := range 3 {
 		m := advise.Member{
-			EtcdMember: cluster.EtcdMember{ID: fmt.Sprintf("a%d", i+1), Name: fmt.Sprintf("cp%d", i+1), PeerURLs: []string{fmt.Sprintf("https://198.18.0.1%d:2380", i+1)}},
-			Label:      fmt.Sprintf("cp%d", i+1), Node: fmt.Sprintf("cp%d", i+1), State: advise.MemberFollower, Healthy: true,
+			ID: fmt.Sprintf("a%d", i+1), Name: fmt.Sprintf("cp%d", i+1), PeerURLs: []string{fmt.Sprintf("https://198.18.0.1%d:2380", i+1)},
+			Label: fmt.Sprintf("cp%d", i+1), Node: fmt.Sprintf("cp%d", i+1), State: advise.MemberFollower, Healthy: true,
 			Status: &cluster.EtcdStatus{
 				ID: fmt.Sprintf("a%d", i+1), Leader: "a2", Version: "3.6.16", Term: 4, RaftIndex: 1000, AppliedIndex: 1000,
 				DBBytes: 64 << 20, DBUsedBytes: 32 << 20, QuotaBytes: 100 << 20,
@@ -64,8 +64,8 @@ func exitOf(err error) int {
 func TestChooseMember(t *testing.T) {
 	e := threeMembers()
 	e.Members = append(e.Members,
-		advise.Member{EtcdMember: cluster.EtcdMember{ID: "a4"}, Label: "cp3"}, // added for cp3, never started
-		advise.Member{EtcdMember: cluster.EtcdMember{ID: "a5"}, Label: "a5"},
+		advise.Member{ID: "a4", Label: "cp3"}, // added for cp3, never started
+		advise.Member{ID: "a5", Label: "a5"},
 	)
 	for _, tc := range []struct {
 		word, id, says string

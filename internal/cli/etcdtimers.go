@@ -25,7 +25,7 @@ type etcdTimers struct {
 }
 
 func (a *app) etcdTimers() *cobra.Command {
-	w := &etcdTimers{etcdWork: etcdWork{app: a}}
+	w := &etcdTimers{app: a}
 	cmd := &cobra.Command{
 		Use:   "timers",
 		Short: "How soon etcd notices a dead leader: measure, show, set",

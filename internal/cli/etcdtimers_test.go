@@ -31,9 +31,9 @@ func timersWork(t *testing.T, change func([]cluster.NodeReport)) (w *etcdTimers,
 	}
 	change(reports)
 	a, out, _ := testApp(t, nil)
-	w = &etcdTimers{etcdWork: etcdWork{app: a, dryRun: true, target: target{spec: spec, reports: func(context.Context) ([]cluster.NodeReport, error) {
+	w = &etcdTimers{app: a, dryRun: true, target: target{spec: spec, reports: func(context.Context) ([]cluster.NodeReport, error) {
 		return reports, nil
-	}}}}
+	}}}
 	return w, out
 }
 

@@ -53,7 +53,7 @@ func TestTokenState(t *testing.T) {
 // TestJoinLine: what is printed is what `kuorum join` takes.
 func TestJoinLine(t *testing.T) {
 	line := joinLine(membership.NewToken{
-		Token: membership.Token{ID: "i", Role: cluster.RoleWorker}, Secret: "i.s", Pin: "sha256:0", Server: "10.0.0.1",
+		ID: "i", Role: cluster.RoleWorker, Secret: "i.s", Pin: "sha256:0", Server: "10.0.0.1",
 	})
 	if line != "kuorum join 10.0.0.1 --role worker --token i.s --pin sha256:0" {
 		t.Errorf("got %q", line)

@@ -65,8 +65,7 @@ func TestFormerHeirTellsWhomOthersServed(t *testing.T) {
 		k.others.Remember(netip.MustParseAddr("198.18.0.12"), []netip.AddrPort{client})
 		go k.react(t.Context())
 		k.passNoMore()
-		<-time.After(2 * time.Second)
-		synctest.Wait()
+		synctest.Sleep(2 * time.Second)
 		out.expect(t, "nothing is passed on any more", k.fronts[0], false, client)
 	})
 }

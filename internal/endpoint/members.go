@@ -21,8 +21,8 @@ func newMember(b Backend) *member {
 		press:    make(chan struct{}, 1),
 		removed:  make(chan struct{}),
 		standing: standing, end: end,
-		health: health{state: Unknown, since: time.Now()},
-		links:  map[*link]struct{}{},
+		state: Unknown, since: time.Now(),
+		links: map[*link]struct{}{},
 	}
 }
 

@@ -135,8 +135,7 @@ func TestDrainTimeIsExact(t *testing.T) {
 				<-time.After(after)
 				removed := time.Now()
 				p.replace([]Backend{second.Backend}, "")
-				<-time.After(time.Hour)
-				synctest.Wait()
+				synctest.Sleep(time.Hour)
 				if got := closed[0].Sub(removed); got != 30*time.Second {
 					t.Errorf("the connection to the removed backend was closed after %v, want 30s", got)
 				}

@@ -243,7 +243,7 @@ func (p *pool) settle(standing context.Context, m *member, w wire, err error) (*
 		}
 		return nil, err
 	}
-	l := &link{wire: w, talk: talk{began: time.Now(), gate: &p.gate}, latest: &m.latest}
+	l := &link{wire: w, began: time.Now(), gate: &p.gate, latest: &m.latest}
 	l.release = func() { p.release(m, l) }
 	m.links[l] = struct{}{}
 	return l, nil

@@ -101,8 +101,7 @@ func TestKeeperFollowsTheBalancer(t *testing.T) {
 			{7200 * time.Millisecond, true},
 			{7400 * time.Millisecond, false},
 		} {
-			<-time.After(step.at - time.Since(start))
-			synctest.Wait()
+			synctest.Sleep(step.at - time.Since(start))
 			k.mu.Lock()
 			got := k.impaired
 			k.mu.Unlock()
@@ -128,8 +127,7 @@ func TestKeeperWithALongInterval(t *testing.T) {
 			second time.Duration
 			want   bool
 		}{{9, false}, {10, true}, {25, true}, {27, false}} {
-			<-time.After(step.second*time.Second - time.Since(start))
-			synctest.Wait()
+			synctest.Sleep(step.second*time.Second - time.Since(start))
 			k.mu.Lock()
 			if k.impaired != step.want {
 				t.Errorf("after %d s impaired is %v", step.second, k.impaired)
@@ -151,8 +149,7 @@ func TestSideWithoutQuorumIsTheMinority(t *testing.T) {
 			go k.follow(t.Context(), func() outlook { return o })
 			var got [2]vrrp.Side
 			for i := range got {
-				<-time.After(3 * time.Second)
-				synctest.Wait()
+				synctest.Sleep(3 * time.Second)
 				k.mu.Lock()
 				got[i] = k.stands
 				k.mu.Unlock()
@@ -348,8 +345,7 @@ func TestClientsWhenTheAddressTurns(t *testing.T) {
 		})
 		<-time.After(100 * time.Millisecond) // it is a backup
 		k.clients.Add(mine, own)
-		<-time.After(3 * time.Second)
-		synctest.Wait()
+		synctest.Sleep(3 * time.Second)
 		out.expect(t, "the address has come", k.fronts[0], true, theirs)
 		if len(own.closed) != 0 {
 			t.Error("the holder closes its own connections")
@@ -364,11 +360,9 @@ func TestClientsWhenTheAddressTurns(t *testing.T) {
 		if here := <-own.closed; here {
 			t.Error("our own connections are closed while the address is here still")
 		}
-		<-time.After(2 * time.Second)
-		synctest.Wait()
+		synctest.Sleep(2 * time.Second)
 		out.expect(t, "the address has gone", k.fronts[0], false, mine)
-		<-time.After(3 * time.Second) // the first time may have been behind a cut
-		synctest.Wait()
+		synctest.Sleep(3 * time.Second) // the first time may have been behind a cut
 		out.expect(t, "the address has come again", k.fronts[0], true, theirs)
 		cancel()
 		all.Wait()
@@ -387,8 +381,7 @@ func TestClientsOfAMinorityLookAgain(t *testing.T) {
 		<-time.After(300 * time.Millisecond)
 		late := netip.MustParseAddrPort("192.0.2.2:40000")
 		k.clients.Add(late, stub{out.holder, make(chan bool, 1)})
-		<-time.After(time.Minute)
-		synctest.Wait()
+		synctest.Sleep(time.Minute)
 		out.expect(t, "the others are lost", k.fronts[0], false, late)
 	})
 }

@@ -181,8 +181,9 @@ func vocabulary() template.FuncMap {
 	functions := template.FuncMap{
 		"quote": strconv.Quote, "indent": indent, "join": strings.Join, "leases": leasesOf, "encryption": encryption, "resolvers": resolvers,
 	}
+	minor, _, _ := strings.CutLast(kubernetesVersion, ".")
 	for name, value := range map[string]string{
-		"kubernetes": kubernetesVersion, "kubernetesMinor": kubernetesVersion[:strings.LastIndex(kubernetesVersion, ".")], "flannel": flannelVersion,
+		"kubernetes": kubernetesVersion, "kubernetesMinor": minor, "flannel": flannelVersion,
 		"noToken": noToken, "noCAHash": noCAHash, "noKey": noKey, "noSubnet": noSubnet, "noMTU": noMTU,
 		"pauseImage": component.PauseImage, "prepareScript": prepareScript, "apiServerDir": apiServerDir,
 		"programs": programsDir, "kuorum": kuorumPath, "subnetFile": component.SubnetFile,

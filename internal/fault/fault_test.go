@@ -222,7 +222,7 @@ func TestLedger(t *testing.T) {
 			t.Errorf("ended once more: %+v", f)
 		}
 	}
-	lines = append(lines, f, Fault{ID: "fx", Order: Order{Kind: Cut}}, Fault{ID: "f007"}, Fault{})
+	lines = append(lines, f, Fault{ID: "fx", Kind: Cut}, Fault{ID: "f007"}, Fault{})
 	again := NewLedger(lines)
 	if diff := cmp.Diff(l.All(), again.All()); diff != "" {
 		t.Errorf("read again (-want +got):\n%s", diff)
@@ -234,7 +234,7 @@ func TestLedger(t *testing.T) {
 
 func TestText(t *testing.T) {
 	t.Parallel()
-	f := Fault{Order: Order{Kind: Cut, OneWay: true, Ports: []int{2380, 6444}}, Resolved: Target{Left: []string{"cp1"}, Right: []string{"cp2"}}}
+	f := Fault{Kind: Cut, OneWay: true, Ports: []int{2380, 6444}, Resolved: Target{Left: []string{"cp1"}, Right: []string{"cp2"}}}
 	if got := f.Text(); got != "cp1|cp2, one way, port 2380 6444" {
 		t.Errorf("got %q", got)
 	}

@@ -163,34 +163,30 @@ func TestTimersHeal(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		var done sync.WaitGroup
 		done.Go(func() { k.Run(ctx) })
-		sleep := func(d time.Duration) {
-			<-time.After(d)
-			synctest.Wait()
-		}
 		mustMake(t, k, Order{Kind: Pause, Target: "cp1", For: cluster.Duration(3 * time.Second)})
 		mustMake(t, k, Order{Kind: Pause, Target: "cp1", For: cluster.Duration(5 * time.Second)})
 		mustMake(t, k, Order{Kind: Cut, Target: "cp2", For: cluster.Duration(10 * time.Second)})
 		mustMake(t, k, Order{Kind: Cut, Target: "cp3"})
 		l.took()
-		sleep(2900 * time.Millisecond)
+		synctest.Sleep(2900 * time.Millisecond)
 		if got := ends(k); got != "f1, f2, f3, f4" {
 			t.Errorf("too early: %s", got)
 		}
-		sleep(200 * time.Millisecond)
+		synctest.Sleep(200 * time.Millisecond)
 		if got, did := ends(k), l.took(); got != "f1 timer, f2, f3, f4" || did != "" {
 			t.Errorf("after 3 s: %s, it did %s", got, did)
 		}
 		l.setFail(errors.New("not now"))
-		sleep(2 * time.Second)
+		synctest.Sleep(2 * time.Second)
 		if got := ends(k); got != "f1 timer, f2, f3, f4" {
 			t.Errorf("what failed is over: %s", got)
 		}
 		l.setFail(nil)
-		sleep(1100 * time.Millisecond)
+		synctest.Sleep(1100 * time.Millisecond)
 		if got, did := ends(k), l.took(); got != "f1 timer, f2 timer, f3, f4" || did != "thaw cp1" {
 			t.Errorf("tried again: %s, it did %s", got, did)
 		}
-		sleep(time.Hour)
+		synctest.Sleep(time.Hour)
 		if got, did := ends(k), l.took(); got != "f1 timer, f2 timer, f3 timer, f4" || did != "drop 2" {
 			t.Errorf("after all: %s, it did %s", got, did)
 		}

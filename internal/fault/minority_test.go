@@ -11,7 +11,7 @@ func TestMinority(t *testing.T) {
 		name, members, want string
 		faults              []Fault
 	}{
-		{"no cut", "a b c", "", []Fault{{Order: Order{Kind: Pause}, Resolved: Target{Left: []string{"a"}}}}},
+		{"no cut", "a b c", "", []Fault{{Kind: Pause, Resolved: Target{Left: []string{"a"}}}}},
 		{"a cable", "a b c", "a", []Fault{cut(t, "a", false)}},
 		{"two cables", "a b c", "a b c", []Fault{cut(t, "a,b", false)}},
 		{"the cable of the only one", "a", "", []Fault{cut(t, "a", false)}},

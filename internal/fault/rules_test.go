@@ -23,7 +23,7 @@ func TestRules(t *testing.T) {
 		want   string // after the removal of what was
 	}{
 		{"none", nil, ""},
-		{"no cut", []Fault{{Order: Order{Kind: Pause}, Resolved: Target{Left: []string{"cp1"}}}}, ""},
+		{"no cut", []Fault{{Kind: Pause, Resolved: Target{Left: []string{"cp1"}}}}, ""},
 		{"machines that are gone", []Fault{cut(t, "x", false), cut(t, "cp1|x", false), cut(t, "x|cp1", true)}, ""},
 		{"two sides", []Fault{cut(t, "cp1,cp2|cp3,x", false)}, `table bridge kuorum-fault {
 	chain forward {

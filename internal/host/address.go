@@ -48,7 +48,7 @@ func DropAddresses(addresses []netip.Addr) error {
 	list, err := listAddresses()
 	for _, entry := range list {
 		if p, _ := netip.ParsePrefix(entry.IPNet.String()); p.IsSingleIP() && slices.Contains(addresses, p.Addr()) {
-			link := &netlink.Device{LinkAttrs: netlink.LinkAttrs{Index: entry.LinkIndex}}
+			link := &netlink.Device{Index: entry.LinkIndex}
 			err = errors.Join(err, netlink.AddrDel(link, &netlink.Addr{IPNet: entry.IPNet}))
 		}
 	}

@@ -34,7 +34,7 @@ func TestAnnouncementsOfKeepalived(t *testing.T) {
 // machine's own stays.
 func TestAddressComesAndGoes(t *testing.T) {
 	if err := elsewhere(NetworkNamespace, func() error {
-		link := &netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: "eth0"}, PeerName: "peer"}
+		link := &netlink.Veth{Name: "eth0", PeerName: "peer"}
 		if err := errors.Join(netlink.LinkAdd(link), LinkUp("eth0"), LinkUp("peer")); err != nil {
 			return err
 		}
@@ -123,7 +123,7 @@ func TestTickle(t *testing.T) {
 // TestLocalRouteComesAndGoes, of both families, any number of times; a link that has the address keeps it.
 func TestLocalRouteComesAndGoes(t *testing.T) {
 	if err := elsewhere(NetworkNamespace, func() error {
-		link := &netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: "eth0"}, PeerName: "peer"}
+		link := &netlink.Veth{Name: "eth0", PeerName: "peer"}
 		return errors.Join(netlink.LinkAdd(link), LinkUp("lo"), LinkUp("eth0"), LinkUp("peer"),
 			routeComesAndGoes(netip.MustParseAddr("10.1.2.3"), netip.MustParseAddr("10.1.2.1")),
 			routeComesAndGoes(netip.MustParseAddr("fd77::100"), netip.MustParseAddr("fd77::1")))

@@ -29,7 +29,7 @@ func MakeSwitch(mtu int, addresses ...netip.Prefix) error {
 	// Each machine that is made from here on has a table of its own for TCP's connections. To list them the kernel
 	// reads all of a table, and the host's has a quarter of a million entries with 24 GiB. It limits none that is open.
 	_ = Sysctl("net/ipv4/tcp_child_ehash_entries", "16384") // before Linux 6.1 they share that
-	bridge := &netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: bridgeName, MTU: mtu}}
+	bridge := &netlink.Bridge{Name: bridgeName, MTU: mtu}
 	if err := netlink.LinkAdd(bridge); err != nil {
 		return fmt.Errorf("cannot make the lab's switch: %w", err)
 	}
@@ -63,7 +63,7 @@ func Plug(port string, pid int, mac net.HardwareAddr, mtu int) error {
 		return fmt.Errorf("cannot find the lab's switch: %w", err)
 	}
 	cable := &netlink.Veth{
-		LinkAttrs:        netlink.LinkAttrs{Name: port, MTU: mtu, MasterIndex: bridge.Attrs().Index},
+		Name: port, MTU: mtu, MasterIndex: bridge.Attrs().Index,
 		PeerName:         "eth0",
 		PeerHardwareAddr: mac,
 		PeerMTU:          uint32(mtu),
@@ -347,7 +347,7 @@ func ProbeLinks(backend string) error {
 // nothing of it is seen outside. It needs root's rights.
 func TryVXLAN() error {
 	return elsewhere(NetworkNamespace, func() error {
-		link := &netlink.Vxlan{LinkAttrs: netlink.LinkAttrs{Name: "try"}, VxlanId: 1, Port: 8472}
+		link := &netlink.Vxlan{Name: "try", VxlanId: 1, Port: 8472}
 		if err := netlink.LinkAdd(link); err != nil {
 			return fmt.Errorf("cannot make a VXLAN link: %w", err)
 		}

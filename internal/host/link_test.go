@@ -40,7 +40,7 @@ func TestAddresses(t *testing.T) {
 // removed it.
 func TestRemoveWhatHasGone(t *testing.T) {
 	if err := elsewhere(NetworkNamespace, func() error {
-		if err := netlink.LinkAdd(&netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: "here"}, PeerName: "there"}); err != nil {
+		if err := netlink.LinkAdd(&netlink.Veth{Name: "here", PeerName: "there"}); err != nil {
 			return err
 		}
 		here, err := netlink.LinkByName("here")
@@ -60,7 +60,7 @@ func TestRemoveWhatHasGone(t *testing.T) {
 // TestAddressOfTheSameLink: flannel does not start with addresses of two links.
 func TestAddressOfTheSameLink(t *testing.T) {
 	if err := elsewhere(NetworkNamespace, func() error {
-		err := netlink.LinkAdd(&netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: "here"}, PeerName: "there"})
+		err := netlink.LinkAdd(&netlink.Veth{Name: "here", PeerName: "there"})
 		for address, link := range map[string]string{"2001:2::2/128": "lo", "2001:2::5/64": "here", "198.18.0.5/24": "here", "198.18.1.5/24": "there"} {
 			err = errors.Join(err, configure(link, netip.MustParsePrefix(address)))
 		}
@@ -92,7 +92,7 @@ func TestInterruptedDump(t *testing.T) {
 func TestRouteByLink(t *testing.T) {
 	own, pod := netip.MustParseAddr("10.244.0.1"), netip.MustParseAddr("10.244.0.2")
 	if err := elsewhere(NetworkNamespace, func() error {
-		if err := netlink.LinkAdd(&netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: "here"}, PeerName: "there"}); err != nil {
+		if err := netlink.LinkAdd(&netlink.Veth{Name: "here", PeerName: "there"}); err != nil {
 			return err
 		}
 		for i := range 2 {

@@ -198,8 +198,8 @@ func AddVeth(v Veth) error {
 	}
 	defer namespace.Close()
 	link := &netlink.Veth{
-		LinkAttrs: netlink.LinkAttrs{Name: v.Name, HardwareAddr: v.MAC, MTU: v.MTU},
-		PeerName:  v.Peer, PeerHardwareAddr: v.PeerMAC, PeerNamespace: netlink.NsFd(namespace.Fd()), PeerTxQLen: 1000, // the kernel's default
+		Name: v.Name, HardwareAddr: v.MAC, MTU: v.MTU,
+		PeerName: v.Peer, PeerHardwareAddr: v.PeerMAC, PeerNamespace: netlink.NsFd(namespace.Fd()), PeerTxQLen: 1000, // the kernel's default
 	}
 	if err := netlink.LinkAdd(link); err != nil {
 		return fmt.Errorf("cannot make the link %s: %w", v.Name, err)

@@ -193,11 +193,11 @@ func checkIPv6() error {
 func TestForwardingKeepsRouters(t *testing.T) {
 	if err := elsewhere(NetworkNamespace, func() error {
 		err := errors.Join(
-			netlink.LinkAdd(&netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: "own"}, PeerName: "pod"}),
-			netlink.LinkAdd(&netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: "uplink"}}),
-			netlink.LinkAdd(&netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: "deaf"}}), Sysctl("net/ipv6/conf/deaf/accept_ra", "0"),
+			netlink.LinkAdd(&netlink.Veth{Name: "own", PeerName: "pod"}),
+			netlink.LinkAdd(&netlink.Bridge{Name: "uplink"}),
+			netlink.LinkAdd(&netlink.Bridge{Name: "deaf"}), Sysctl("net/ipv6/conf/deaf/accept_ra", "0"),
 			ForwardIPv6("own"),
-			netlink.LinkAdd(&netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: "later"}}),
+			netlink.LinkAdd(&netlink.Bridge{Name: "later"}),
 			ForwardIPv6("own"),
 		)
 		for setting, want := range map[string]string{

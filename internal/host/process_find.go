@@ -99,7 +99,8 @@ func readStatIn(dir string) (stat, error) {
 // parseStat reads the fields after the program's name, which stands in
 // parentheses and may itself hold blanks and parentheses.
 func parseStat(line string) (stat, error) {
-	fields := strings.Fields(line[strings.LastIndexByte(line, ')')+1:])
+	_, rest, _ := strings.CutLast(line, ")")
+	fields := strings.Fields(rest)
 	const state, parent, session, start = 0, 1, 3, 19 // the manual counts from 1 and two fields earlier
 	if len(fields) <= start {
 		return stat{}, fmt.Errorf("cannot read process status %q: too few fields", line)

@@ -299,7 +299,7 @@ func TestReportsHaveFaults(t *testing.T) {
 	over := fault.Fault{ID: "f1", Order: cut, Resolved: fault.Target{Left: []string{"cp3"}}, End: time.Now()}
 	lasts := fault.Fault{ID: "f2", Order: cut, Resolved: fault.Target{Left: []string{"cp1"}, Right: []string{"cp2"}}}
 	stop := func(id, machine string) fault.Fault {
-		return fault.Fault{ID: id, Order: fault.Order{Kind: fault.Stop}, Resolved: fault.Target{Left: []string{machine}}}
+		return fault.Fault{ID: id, Kind: fault.Stop, Resolved: fault.Target{Left: []string{machine}}}
 	}
 	var got [][]cluster.LabFault
 	for _, r := range s.Reports(over, lasts, stop("f3", "cp1"), stop("f4", "cp3")) {

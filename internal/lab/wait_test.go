@@ -19,7 +19,7 @@ import (
 )
 
 func node(name string, status corev1.ConditionStatus, message string) corev1.Node {
-	return corev1.Node{ObjectMeta: metav1.ObjectMeta{Name: name}, Status: corev1.NodeStatus{Conditions: []corev1.NodeCondition{
+	return corev1.Node{Name: name, Status: corev1.NodeStatus{Conditions: []corev1.NodeCondition{
 		{Type: corev1.NodeDiskPressure, Status: corev1.ConditionFalse, Message: "not this one"},
 		{Type: corev1.NodeReady, Status: status, Message: message},
 	}}}
@@ -60,8 +60,8 @@ func TestFirstPod(t *testing.T) {
 	}
 	no, zero := false, int64(0)
 	want := corev1.Pod{
-		TypeMeta:   metav1.TypeMeta{APIVersion: "v1", Kind: "Pod"},
-		ObjectMeta: metav1.ObjectMeta{Name: firstPodName, Namespace: metav1.NamespaceSystem},
+		APIVersion: "v1", Kind: "Pod",
+		Name: firstPodName, Namespace: metav1.NamespaceSystem,
 		Spec: corev1.PodSpec{
 			AutomountServiceAccountToken: &no, TerminationGracePeriodSeconds: &zero, RestartPolicy: corev1.RestartPolicyNever,
 			Tolerations: []corev1.Toleration{{Operator: corev1.TolerationOpExists}}, // all nodes may have taints

@@ -85,8 +85,7 @@ func TestWatchTellsWhatIs(t *testing.T) {
 			m.here = here
 			m.mu.Unlock()
 			m.haproxy.Store(&haproxy)
-			<-time.After(time.Minute)
-			synctest.Wait()
+			synctest.Sleep(time.Minute)
 			return m.Status(ctx)
 		}
 		if s := turn(false, nil); s.State != cluster.VIPBackup || s.Holder != "" || s.Impaired || s.Priority != firstPriority {

@@ -200,7 +200,7 @@ func (d dice) cluster() cluster {
 	}
 	for i := range d.IntN(12) {
 		rules := some(d, 2, d.rule)
-		p := networkingv1.NetworkPolicy{ObjectMeta: metav1.ObjectMeta{Namespace: d.namespace(), Name: "policy-" + strconv.Itoa(i)}}
+		p := networkingv1.NetworkPolicy{Namespace: d.namespace(), Name: "policy-" + strconv.Itoa(i)}
 		p.Spec = networkingv1.NetworkPolicySpec{
 			PodSelector: d.selector(), Egress: rules,
 			PolicyTypes: oneOf(d, []networkingv1.PolicyType{"Ingress"}, []networkingv1.PolicyType{"Egress"}, []networkingv1.PolicyType{"Ingress", "Egress"}),

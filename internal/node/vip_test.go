@@ -222,7 +222,7 @@ func TestViewOfTheAPIServers(t *testing.T) {
 	v := newVillage(t)
 	cp1, _ := v.spec.Node("cp1")
 	a := v.agents["cp1"]
-	said := endpoint.States{Backends: []endpoint.BackendStatus{{Backend: endpoint.Backend{Name: "cp1", Address: cp1.Address + ":6444"}, State: endpoint.Healthy}}}
+	said := endpoint.States{Backends: []endpoint.BackendStatus{{Name: "cp1", Address: cp1.Address + ":6444", State: endpoint.Healthy}}}
 	var away error
 	a.server.service = apiservice.New(apiservice.Config{
 		Self: "cp1", Balancer: func(context.Context, uint64) (endpoint.States, error) { return said, away },

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	corev1 "k8s.io/api/core/v1"
-	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 )
 
 // TestNoPodAtAnOldAddress: a Node that is deleted and made anew has another range. A pod that gets an address of the old
@@ -16,7 +15,7 @@ import (
 func TestNoPodAtAnOldAddress(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		node := func(ranges ...string) *corev1.Node {
-			return &corev1.Node{ObjectMeta: metav1.ObjectMeta{Name: "here"}, Spec: corev1.NodeSpec{PodCIDRs: ranges}}
+			return &corev1.Node{Name: "here", Spec: corev1.NodeSpec{PodCIDRs: ranges}}
 		}
 		c := newCluster(node("10.244.1.0/24", "fd00:10:244:1::/64"))
 		k, _ := newTestKeeper(t, c, &machine{})

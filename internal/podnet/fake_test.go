@@ -180,18 +180,18 @@ func (c *fakeCluster) followed() int {
 }
 
 func policy(name string) *networkingv1.NetworkPolicy {
-	return &networkingv1.NetworkPolicy{ObjectMeta: metav1.ObjectMeta{Namespace: "default", Name: name}}
+	return &networkingv1.NetworkPolicy{Namespace: "default", Name: name}
 }
 
 func namespace(name string) *corev1.Namespace {
-	return &corev1.Namespace{ObjectMeta: metav1.ObjectMeta{Name: name, Labels: map[string]string{"is": name}}}
+	return &corev1.Namespace{Name: name, Labels: map[string]string{"is": name}}
 }
 
 func newPod(name, uid, node, address string) *corev1.Pod {
 	return &corev1.Pod{
-		ObjectMeta: metav1.ObjectMeta{Namespace: "default", Name: name, UID: types.UID(uid), Labels: map[string]string{"app": name}},
-		Spec:       corev1.PodSpec{NodeName: node},
-		Status:     corev1.PodStatus{Phase: corev1.PodRunning, PodIP: address},
+		Namespace: "default", Name: name, UID: types.UID(uid), Labels: map[string]string{"app": name},
+		Spec:   corev1.PodSpec{NodeName: node},
+		Status: corev1.PodStatus{Phase: corev1.PodRunning, PodIP: address},
 	}
 }
 

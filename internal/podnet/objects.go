@@ -137,10 +137,10 @@ func (k *Keeper) readPod(object []byte) (*pod, error) {
 	if unborn || from.Spec.HostNetwork || from.Status.Phase == "Succeeded" || from.Status.Phase == "Failed" {
 		return nil, nil //nolint:nilnil // nothing is to be kept
 	}
-	p := &pod{Pod: netpolicy.Pod{
+	p := &pod{
 		Namespace: from.Metadata.Namespace, Name: from.Metadata.Name, Labels: from.Metadata.Labels,
 		Here: from.Spec.NodeName == k.Node,
-	}}
+	}
 	if p.Here {
 		p.uid = cmp.Or(from.Metadata.Annotations[mirrorOf], from.Metadata.UID)
 	}

@@ -37,8 +37,7 @@ func keep(t *testing.T, k *Keeper) {
 
 // soon is when a change is in the kernel at the latest.
 func soon() {
-	<-time.After(2 * gather)
-	synctest.Wait()
+	synctest.Sleep(2 * gather)
 }
 
 func TestKeeperFollowsPodsForPoliciesOnly(t *testing.T) {
@@ -364,21 +363,21 @@ func TestReadPod(t *testing.T) {
 		from metav1.Object
 		want *pod
 	}{
-		"all that counts": {full, &pod{uid: "u", Pod: netpolicy.Pod{
-			Namespace: "default", Name: "a", Labels: map[string]string{"app": "a"}, Address: addr("10.244.1.2"), Here: true,
+		"all that counts": {full, &pod{
+			uid: "u", Namespace: "default", Name: "a", Labels: map[string]string{"app": "a"}, Address: addr("10.244.1.2"), Here: true,
 			Ports: []netpolicy.NamedPort{{Name: "side", Protocol: "TCP", Port: 60}, {Name: "http", Protocol: "TCP", Port: 80}, {Name: "metrics", Protocol: "TCP", Port: 90}},
-		}}},
-		"of another machine": {newPod("b", "u", "there", "10.244.2.2"), &pod{Pod: netpolicy.Pod{
+		}},
+		"of another machine": {newPod("b", "u", "there", "10.244.2.2"), &pod{
 			Namespace: "default", Name: "b", Labels: map[string]string{"app": "b"}, Address: addr("10.244.2.2"),
-		}}},
-		"from a file of kubelet":  {mirror, &pod{uid: "kubelet", Pod: netpolicy.Pod{Namespace: "default", Name: "m", Labels: map[string]string{"app": "m"}, Here: true}}},
-		"that says it is another": {sly, &pod{uid: "u", Pod: netpolicy.Pod{Namespace: "default", Name: "s", Labels: map[string]string{"app": "s"}, Here: true}}},
+		}},
+		"from a file of kubelet":  {mirror, &pod{uid: "kubelet", Namespace: "default", Name: "m", Labels: map[string]string{"app": "m"}, Here: true}},
+		"that says it is another": {sly, &pod{uid: "u", Namespace: "default", Name: "s", Labels: map[string]string{"app": "s"}, Here: true}},
 		"with its node's network": {host, nil},
 		"that no machine has":     {newPod("p", "u", "", ""), nil},
 		"that has ended":          {over, nil},
 	} {
 		t.Run(name, func(t *testing.T) {
-			got, err := (&Keeper{Config: Config{Node: "here"}}).readPod(event(kubeapi.Put, tc.from).Object)
+			got, err := (&Keeper{Node: "here"}).readPod(event(kubeapi.Put, tc.from).Object)
 			if diff := cmp.Diff(tc.want, got, cmp.AllowUnexported(pod{}), cmpopts.EquateComparable(addr("::"))); diff != "" || err != nil {
 				t.Errorf("%v (-want +got):\n%s", err, diff)
 			}

@@ -79,7 +79,7 @@ func (p *picky) rulesOf(t *testing.T) func(policy, want string) {
 func inbound(name string, port int) *networkingv1.NetworkPolicy {
 	to := intstr.FromInt(port)
 	return &networkingv1.NetworkPolicy{
-		ObjectMeta: metav1.ObjectMeta{Namespace: "default", Name: name, UID: "of-policy"},
+		Namespace: "default", Name: name, UID: "of-policy",
 		Spec: networkingv1.NetworkPolicySpec{
 			PodSelector: metav1.LabelSelector{MatchLabels: map[string]string{"app": name}},
 			PolicyTypes: []networkingv1.PolicyType{networkingv1.PolicyTypeIngress},

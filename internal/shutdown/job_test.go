@@ -19,7 +19,7 @@ func TestOnlyJobsThatWereAtWorkFail(t *testing.T) {
 			pods:    map[string]string{"works": "False", "done": "False", "web": "False"},
 			owners:  map[string]string{"works": job, "done": job, "web": `{"apiVersion":"apps/v1","kind":"ReplicaSet"}`},
 			specs:   map[string]string{"done": `"initContainers":[{"name":"proxy","restartPolicy":"Always"}]`},
-			changes: []change{{Event: kubeapi.Event{Kind: kubeapi.Synced}}},
+			changes: []change{{Kind: kubeapi.Synced}},
 		}
 		n := a.node()
 		n.Runtime = &runtime{processes: []process{{id: "works/a"}, {id: "works/b"}, {id: "done/proxy"}, {id: "web/x"}}}
@@ -38,7 +38,7 @@ func TestJobFailsBeforeOthersHaveEnded(t *testing.T) {
 			pods:    map[string]string{"quick": "False", "slow": "False"},
 			owners:  map[string]string{"quick": job, "slow": job},
 			specs:   map[string]string{"slow": `"initContainers":[{"name":"proxy","restartPolicy":"Always"}]`},
-			changes: []change{{Event: kubeapi.Event{Kind: kubeapi.Synced}}},
+			changes: []change{{Kind: kubeapi.Synced}},
 		}
 		n := a.node()
 		n.Runtime = &runtime{processes: []process{{id: "quick/a"}, {id: "slow/a"}, {id: "slow/proxy", takes: 20 * time.Second}}}
@@ -60,7 +60,7 @@ func TestJobFailsThoughAConnectionEnds(t *testing.T) {
 			pods:    map[string]string{"works": "False"},
 			owners:  map[string]string{"works": `{"apiVersion":"batch/v1","kind":"Job"}`},
 			refuse:  map[string][]error{status: {errors.New("connection reset")}},
-			changes: []change{{Event: kubeapi.Event{Kind: kubeapi.Synced}}},
+			changes: []change{{Kind: kubeapi.Synced}},
 		}
 		n := a.node()
 		n.Runtime = &runtime{processes: []process{{id: "works/a"}}}
@@ -95,7 +95,7 @@ func TestJobsThatCannotBeMarked(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				c.api.pods = map[string]string{"calm": "False", "loud": "False", "mixed": "False", "web": "False"}
 				c.api.owners = map[string]string{"calm": job, "loud": job, "mixed": job}
-				c.api.changes = []change{{Event: kubeapi.Event{Kind: kubeapi.Synced}}}
+				c.api.changes = []change{{Kind: kubeapi.Synced}}
 				r := &runtime{
 					processes: []process{{id: "calm/a"}, {id: "calm/b"}, {id: "loud/a"}, {id: "mixed/a"}, {id: "mixed/b"}, {id: "web/a"}},
 					labels:    map[string]map[string]string{"calm": ofJob, "loud": ofJob, "mixed": ofJob},

@@ -67,7 +67,7 @@ func TestDeleteNode(t *testing.T) {
 						"web": `{"apiVersion":"apps/v1","kind":"ReplicaSet"}`, "old": `{"apiVersion":"v1","kind":"ReplicationController"}`,
 						"db-0": `{"apiVersion":"apps/v1","kind":"StatefulSet"}`, "job": `{"apiVersion":"batch/v1","kind":"Job"}`,
 					},
-					changes: []change{{Event: kubeapi.Event{Kind: kubeapi.Synced}}},
+					changes: []change{{Kind: kubeapi.Synced}},
 				}}
 				var log strings.Builder
 				r := Removal{API: a, Log: slog.New(slog.NewTextHandler(&log, nil))}

@@ -112,7 +112,7 @@ func TestAnnounce(t *testing.T) {
 		serves, stops = `{"ready":true,"serving":true}`, `{"ready":false,"serving":false}`
 	)
 	ready, reset := map[string]string{"web": "True"}, errors.New("connection reset")
-	synced := change{Event: kubeapi.Event{Kind: kubeapi.Synced}}
+	synced := change{Kind: kubeapi.Synced}
 	for name, c := range map[string]struct {
 		api     *api
 		patched []string

@@ -113,7 +113,7 @@ func (r *runtime) Stop(ctx context.Context, id string, grace time.Duration) erro
 func TestTerminate(t *testing.T) {
 	const s, never = time.Second, time.Hour
 	run := func(command string) string { return `{"exec":{"command":["` + command + `"]}}` }
-	synced := []change{{Event: kubeapi.Event{Kind: kubeapi.Synced}}}
+	synced := []change{{Kind: kubeapi.Synced}}
 	known := map[string]string{
 		"cni": `"priority":2000001000`,
 		"web": `"initContainers":[{"name":"proxy","restartPolicy":"Always"},{"name":"migrate"},{"name":"logs","restartPolicy":"Always"}]`,

@@ -117,12 +117,6 @@ func inBubble(t *testing.T, f *fakeSystem, processes []Process, body func(*testi
 	})
 }
 
-// pass lets fake time go by.
-func pass(d time.Duration) {
-	<-time.After(d)
-	synctest.Wait()
-}
-
 func phases(s *Supervisor) map[string]Phase {
 	all := map[string]Phase{}
 	for _, st := range s.States() {

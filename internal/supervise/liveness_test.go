@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/google/go-cmp/cmp"
@@ -33,7 +34,7 @@ func scripted(script string) func(context.Context) error {
 func TestWhatHangsIsStartedAnew(t *testing.T) {
 	f := &fakeSystem{}
 	inBubble(t, f, []Process{{Name: "a", Ready: scripted("ysssy"), HangsAfter: threeProbes}}, func(t *testing.T, s *Supervisor) {
-		pass(10 * time.Minute)
+		synctest.Sleep(10 * time.Minute)
 		if st := s.States()[0]; st.Phase != PhaseReady || st.Restarts != 1 {
 			t.Errorf("state is %+v", st)
 		}
@@ -54,7 +55,7 @@ func TestChildrenAreKilledIfTheyDoTheWork(t *testing.T) {
 	} {
 		f := &fakeSystem{stubborn: true}
 		p := Process{Name: "a", Ready: scripted("ysssy"), HangsAfter: threeProbes, Forks: forks}
-		inBubble(t, f, []Process{p}, func(*testing.T, *Supervisor) { pass(time.Minute) }, mustStop)
+		inBubble(t, f, []Process{p}, func(*testing.T, *Supervisor) { synctest.Sleep(time.Minute) }, mustStop)
 		if diff := cmp.Diff(want.signals, f.signals); diff != "" || f.groups != want.groups {
 			t.Errorf("forks %t: %d groups are killed, want %d; signals (-want +got):\n%s", forks, f.groups, want.groups, diff)
 		}
@@ -75,7 +76,7 @@ func TestWhatIsNoHang(t *testing.T) {
 	} {
 		f := &fakeSystem{starving: name == starving}
 		p.Name = "a"
-		inBubble(t, f, []Process{p}, func(*testing.T, *Supervisor) { pass(10 * time.Minute) })
+		inBubble(t, f, []Process{p}, func(*testing.T, *Supervisor) { synctest.Sleep(10 * time.Minute) })
 		if len(f.signals) > 0 {
 			t.Errorf("%s: it gets %v", name, f.signals)
 		}

@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/google/go-cmp/cmp"
@@ -30,7 +31,7 @@ func TestReload(t *testing.T) {
 	inBubble(t, f, []Process{process, {Name: "plain"}}, func(t *testing.T, s *Supervisor) {
 		told := func(what string, want int) {
 			t.Helper()
-			pass(time.Second)
+			synctest.Sleep(time.Second)
 			n := 0
 			f.set(func() { n = len(f.signals) })
 			if n != want {
@@ -61,7 +62,7 @@ func TestReload(t *testing.T) {
 			reload(digest)
 		}
 		told("it has just been told", 1)
-		pass(reloadEvery)
+		synctest.Sleep(reloadEvery)
 		told("after a while, of three changes", 2)
 		recorded("e")
 		f.set(func() {
@@ -86,18 +87,18 @@ func TestReloadOfOneThatIsNotReady(t *testing.T) {
 		Ready: func(context.Context) error { return errors.New("never") },
 	}
 	inBubble(t, f, []Process{process}, func(t *testing.T, s *Supervisor) {
-		pass(time.Second)
+		synctest.Sleep(time.Second)
 		if err := s.Reload("proxy", "b"); err != nil {
 			t.Fatal(err)
 		}
 		for _, want := range []int{0, 1, 1} {
-			pass(time.Second)
+			synctest.Sleep(time.Second)
 			f.set(func() {
 				if len(f.signals) != want {
 					t.Errorf("told %d times, want %d", len(f.signals), want)
 				}
 			})
-			pass(2 * reloadEvery)
+			synctest.Sleep(2 * reloadEvery)
 		}
 	})
 }

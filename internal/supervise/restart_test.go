@@ -48,10 +48,10 @@ func TestDeathsAreTold(t *testing.T) {
 	var g graves
 	f := &fakeSystem{}
 	inBubble(t, f, []Process{{Name: "a", Died: g.died}}, func(t *testing.T, _ *Supervisor) {
-		pass(time.Minute)
+		synctest.Sleep(time.Minute)
 		f.last.die("signal: killed")
 		synctest.Wait()
-		pass(time.Minute)
+		synctest.Sleep(time.Minute)
 		f.last.die("exit status 1")
 		synctest.Wait()
 		// The first is whatever ran before this supervisor, which has found nothing.
@@ -76,12 +76,12 @@ func TestBackoffIsTold(t *testing.T) {
 	inBubble(t, f, []Process{{Name: "a", Died: died}}, func(t *testing.T, s *Supervisor) {
 		for range 4 {
 			f.last.die("exit status 1")
-			pass(2 * time.Second)
+			synctest.Sleep(2 * time.Second)
 		}
 		if err := s.Restart(t.Context(), "a", nil); err != nil {
 			t.Error(err)
 		}
-		pass(steadyAfter)
+		synctest.Sleep(steadyAfter)
 		f.last.die("exit status 1")
 		synctest.Wait()
 	}, mustStop)
@@ -101,7 +101,7 @@ func TestFailedStartsAreTold(t *testing.T) {
 	inBubble(t, f, []Process{{Name: "a", Died: died}}, func(*testing.T, *Supervisor) {
 		f.set(func() { f.missing = syscall.ENOSPC })
 		f.last.die("signal: killed")
-		pass(time.Second)
+		synctest.Sleep(time.Second)
 	}, mustStop)
 	var got []time.Duration
 	for len(told) > 0 {
@@ -122,7 +122,7 @@ func TestWhatHasEndedIsNotReady(t *testing.T) {
 		return ctx.Err()
 	}
 	inBubble(t, f, []Process{{Name: "a", HangsAfter: time.Minute, Live: lingers}}, func(t *testing.T, s *Supervisor) {
-		pass(livenessPeriod + time.Second)
+		synctest.Sleep(livenessPeriod + time.Second)
 		if err := errors.Join(s.Restart(t.Context(), "a", nil), s.Wait(t.Context())); err != nil {
 			t.Error(err)
 		}
@@ -139,9 +139,9 @@ func TestStartsAreTold(t *testing.T) {
 		return func() { told <- fmt.Sprint("over at ", time.Since(f.began)) }
 	}
 	inBubble(t, f, []Process{{Name: "a", Starting: starting}}, func(*testing.T, *Supervisor) {
-		pass(time.Minute)
+		synctest.Sleep(time.Minute)
 		f.last.die("signal: killed")
-		pass(time.Minute)
+		synctest.Sleep(time.Minute)
 	}, mustStop)
 	var got []string
 	for len(told) > 0 {
@@ -155,19 +155,19 @@ func TestStartsAreTold(t *testing.T) {
 func TestKill(t *testing.T) {
 	f := &fakeSystem{}
 	inBubble(t, f, []Process{{Name: "a"}}, func(t *testing.T, s *Supervisor) {
-		pass(time.Minute)
+		synctest.Sleep(time.Minute)
 		first, _ := s.Runs("a")
 		if s.Signal("b", first, syscall.SIGKILL) || !s.Signal("a", first, syscall.SIGKILL) {
 			t.Error("it does not go by the name")
 		}
-		pass(time.Minute)
+		synctest.Sleep(time.Minute)
 		if s.Signal("a", first, syscall.SIGKILL) {
 			t.Error("it has killed the successor")
 		}
 		if next, since := s.Runs("a"); next == first || since.Sub(f.began) != time.Minute {
 			t.Errorf("%d runs since %v, after %d", next, since.Sub(f.began), first)
 		}
-		pass(time.Minute)
+		synctest.Sleep(time.Minute)
 		if diff := cmp.Diff([]time.Duration{0, time.Minute}, f.startTimes()); diff != "" {
 			t.Error(diff)
 		}
@@ -184,7 +184,7 @@ func TestDeathThatIsHeardSlowly(t *testing.T) {
 		g.died(ctx, at, backoff)
 	}
 	inBubble(t, f, []Process{{Name: "a", Died: hang}}, func(t *testing.T, _ *Supervisor) {
-		pass(time.Second)
+		synctest.Sleep(time.Second)
 		f.last.die("signal: killed")
 		synctest.Wait()
 		if diff := cmp.Diff([]time.Duration{0, time.Second}, f.startTimes()); diff != "" {
@@ -218,10 +218,10 @@ func TestRestart(t *testing.T) {
 	var g graves
 	f := &fakeSystem{}
 	inBubble(t, f, []Process{{Name: "a", Died: g.died}, {Name: "b"}}, func(t *testing.T, s *Supervisor) {
-		pass(time.Second)
+		synctest.Sleep(time.Second)
 		refusal := errors.New("nobody takes it")
 		err := s.Restart(t.Context(), "a", func(context.Context) error {
-			pass(4 * time.Second)
+			synctest.Sleep(4 * time.Second)
 			if st := s.States()[0]; st.Phase != PhaseWaiting || st.PID != 0 || len(g.times()) != 2 {
 				t.Errorf("meanwhile it is %+v, after %d deaths", st, len(g.times()))
 			}
@@ -250,7 +250,7 @@ func TestRestart(t *testing.T) {
 		}
 		f.set(func() { f.missing = errors.New("no such file") })
 		f.last.die("exit status 1")
-		pass(time.Second)
+		synctest.Sleep(time.Second)
 		if err := s.Restart(t.Context(), "a", nil); err == nil || !strings.Contains(err.Error(), "does not run") {
 			t.Errorf("restarted what does not run: %v", err)
 		}
@@ -265,7 +265,7 @@ func TestHold(t *testing.T) {
 		if err := s.Hold(held, "a"); err != nil {
 			t.Fatal(err)
 		}
-		pass(time.Minute)
+		synctest.Sleep(time.Minute)
 		if st := s.States()[0]; st.PID != 0 {
 			t.Errorf("meanwhile it is %+v", st)
 		}
@@ -275,7 +275,7 @@ func TestHold(t *testing.T) {
 			t.Error(err)
 		}
 		letGo()
-		pass(time.Hour)
+		synctest.Sleep(time.Hour)
 		if diff := cmp.Diff([]time.Duration{0, 2 * time.Minute}, f.startTimes()); diff != "" {
 			t.Error(diff)
 		}
@@ -296,16 +296,16 @@ func TestHoldWhatDoesNotRun(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			f := &fakeSystem{life: c.life}
 			inBubble(t, f, []Process{c.process}, func(t *testing.T, s *Supervisor) {
-				pass(time.Second)
+				synctest.Sleep(time.Second)
 				starts, restarts := len(f.startTimes()), s.States()[0].Restarts
 				held, letGo := context.WithCancel(t.Context())
 				err := s.Hold(held, "a")
-				pass(time.Minute)
+				synctest.Sleep(time.Minute)
 				if st := s.States()[0]; err != nil || len(f.startTimes()) != starts || st.Restarts != restarts {
 					t.Errorf("it is %+v after starts at %v: %v", st, f.startTimes(), err)
 				}
 				letGo()
-				if pass(2 * time.Second); len(f.startTimes()) == starts {
+				if synctest.Sleep(2 * time.Second); len(f.startTimes()) == starts {
 					t.Error("it does not start afterwards")
 				}
 			})

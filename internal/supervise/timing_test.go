@@ -22,7 +22,7 @@ const ms = time.Millisecond
 func TestCrashLoopBacksOff(t *testing.T) {
 	f := &fakeSystem{life: time.Microsecond}
 	inBubble(t, f, []Process{{Name: "a"}}, func(t *testing.T, s *Supervisor) {
-		pass(40 * time.Second)
+		synctest.Sleep(40 * time.Second)
 		var pauses []time.Duration
 		times := f.startTimes()
 		for i := range len(times) - 1 {
@@ -44,7 +44,7 @@ func TestFailuresAreForgottenAfterThirtySeconds(t *testing.T) {
 	for life, pause := range map[time.Duration]time.Duration{29 * time.Second: 250 * ms, 30 * time.Second: 0} {
 		f := &fakeSystem{life: life}
 		inBubble(t, f, []Process{{Name: "a"}}, func(t *testing.T, _ *Supervisor) {
-			pass(2*life + 300*ms)
+			synctest.Sleep(2*life + 300*ms)
 			times := f.startTimes()
 			if len(times) != 3 || times[1] != life || times[2] != 2*life+pause {
 				t.Errorf("with a life of %s, starts are at %v: want the second pause to be %s", life, times, pause)
@@ -56,15 +56,15 @@ func TestFailuresAreForgottenAfterThirtySeconds(t *testing.T) {
 func TestFailuresAreForgottenOverARestart(t *testing.T) {
 	f := &fakeSystem{life: time.Microsecond}
 	inBubble(t, f, []Process{{Name: "a"}}, func(t *testing.T, s *Supervisor) {
-		pass(10 * time.Second)
+		synctest.Sleep(10 * time.Second)
 		f.set(func() { f.life = 0 })
-		pass(time.Hour)
+		synctest.Sleep(time.Hour)
 		if err := s.Restart(t.Context(), "a", nil); err != nil {
 			t.Fatal(err)
 		}
-		pass(time.Second)
+		synctest.Sleep(time.Second)
 		f.last.die("signal: killed")
-		pass(ms)
+		synctest.Sleep(ms)
 		if st := s.States()[0]; st.PID == 0 {
 			t.Errorf("for failures of an hour ago it is %+v", st)
 		}
@@ -74,7 +74,7 @@ func TestFailuresAreForgottenOverARestart(t *testing.T) {
 func TestMissingProgramIsTriedAgain(t *testing.T) {
 	f := &fakeSystem{missing: errors.New("cannot start program: no such file")}
 	inBubble(t, f, []Process{{Name: "a"}, {Name: "b", After: []string{"a"}}}, func(t *testing.T, s *Supervisor) {
-		pass(600 * ms)
+		synctest.Sleep(600 * ms)
 		st := s.States()
 		if st[0].Phase != PhaseBackoff || st[0].Message != "cannot start program: no such file; starts again after 500ms" {
 			t.Errorf("state is %+v", st[0])
@@ -84,7 +84,7 @@ func TestMissingProgramIsTriedAgain(t *testing.T) {
 		}
 		mustNotExist(t, s.recordPath("a"))
 		f.set(func() { f.missing = nil })
-		pass(300 * ms)
+		synctest.Sleep(300 * ms)
 		if diff := cmp.Diff(map[string]Phase{"a": PhaseReady, "b": PhaseReady}, phases(s)); diff != "" {
 			t.Error(diff)
 		}
@@ -103,7 +103,7 @@ func TestReadyIsPolledOftenAtFirst(t *testing.T) {
 		if st := s.States()[0]; st.Phase != PhaseStarting || st.Message != "not yet" {
 			t.Errorf("state is %+v", st)
 		}
-		pass(10 * time.Second)
+		synctest.Sleep(10 * time.Second)
 		if st := s.States()[0]; st.Phase != PhaseReady || st.Message != "" {
 			t.Errorf("state is %+v", st)
 		}
@@ -121,7 +121,7 @@ func TestHangingProbeIsCutShort(t *testing.T) {
 	hang := func(ctx context.Context) error { <-ctx.Done(); return ctx.Err() }
 	f := &fakeSystem{}
 	inBubble(t, f, []Process{{Name: "a", Ready: hang}}, func(t *testing.T, s *Supervisor) {
-		pass(2010 * ms)
+		synctest.Sleep(2010 * ms)
 		if st := s.States()[0]; st.Phase != PhaseStarting || !strings.HasPrefix(st.Message, "no answer within 2s") {
 			t.Errorf("state is %+v", st)
 		}
@@ -131,7 +131,7 @@ func TestHangingProbeIsCutShort(t *testing.T) {
 			t.Errorf("who waits for 100 ms is told %q", st.Message)
 		}
 		// The end of the process must be noticed while its probe hangs again.
-		pass(200 * ms)
+		synctest.Sleep(200 * ms)
 		f.last.die("signal: killed")
 		synctest.Wait()
 		if n := len(f.startTimes()); n != 2 {
@@ -151,12 +151,12 @@ func TestNeedsMustHaveBeenReadyOnce(t *testing.T) {
 	f := &fakeSystem{}
 	processes := []Process{{Name: "c", After: []string{"b"}}, {Name: "b", After: []string{"a"}}, {Name: "a", Ready: ready}}
 	inBubble(t, f, processes, func(t *testing.T, _ *Supervisor) {
-		pass(time.Minute)
+		synctest.Sleep(time.Minute)
 		if diff := cmp.Diff([]string{"a"}, f.names); diff != "" {
 			t.Error(diff)
 		}
 		up.Store(true)
-		pass(maxPoll)
+		synctest.Sleep(maxPoll)
 		if diff := cmp.Diff([]string{"a", "b", "c"}, f.names); diff != "" {
 			t.Error(diff)
 		}
@@ -215,7 +215,7 @@ func TestProbeTellsWhatIsTrueNow(t *testing.T) {
 	inBubble(t, &fakeSystem{}, processes, func(t *testing.T, s *Supervisor) {
 		sick.Store(true)
 		before := s.States()
-		pass(time.Second)
+		synctest.Sleep(time.Second)
 		began := time.Now()
 		got := s.Probe(t.Context())
 		if d := time.Since(began); d != probeTimeout {
@@ -317,7 +317,7 @@ func TestLogsAreRotatedWhileRunning(t *testing.T) {
 		if err := os.Truncate(log, logLimits.rotate+1); err != nil {
 			t.Fatal(err)
 		}
-		pass(rotateEvery)
+		synctest.Sleep(rotateEvery)
 		now, kept := size(t, log), size(t, log+".1")
 		if now != 0 || kept != logLimits.rotate+1 {
 			t.Errorf("log has %d bytes and the kept one %d", now, kept)
@@ -348,21 +348,21 @@ func TestMayHoldsBack(t *testing.T) {
 		return nil
 	}
 	inBubble(t, f, []Process{{Name: "a", May: may}, {Name: "b", After: []string{"a"}}}, func(t *testing.T, s *Supervisor) {
-		pass(time.Minute)
+		synctest.Sleep(time.Minute)
 		if st := s.States()[0]; st.Phase != PhaseWaiting || st.Message != reason.Error() || len(f.startTimes()) != 0 {
 			t.Errorf("held back it is %+v, with %d starts", st, len(f.startTimes()))
 		}
 		no.Store(nil)
-		pass(time.Second)
+		synctest.Sleep(time.Second)
 		if len(f.startTimes()) != 2 {
 			t.Errorf("%d starts, of two processes", len(f.startTimes()))
 		}
 		no.Store(&reason)
-		pass(5 * time.Second)
+		synctest.Sleep(5 * time.Second)
 		if st := s.States()[0]; st.Phase != PhaseReady {
 			t.Errorf("what runs is not left alone: %+v", st)
 		}
-		pass(10 * time.Second)
+		synctest.Sleep(10 * time.Second)
 		if st := s.States()[0]; st.Phase != PhaseWaiting || st.PID != 0 {
 			t.Errorf("it started again though it may not: %+v", st)
 		}

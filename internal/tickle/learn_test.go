@@ -75,8 +75,7 @@ func TestLearner(t *testing.T) {
 		}()
 		know := func(after time.Duration, machine netip.Addr, want ...netip.AddrPort) {
 			t.Helper()
-			<-time.After(after)
-			synctest.Wait()
+			synctest.Sleep(after)
 			f.set(func() {
 				if diff := compare(want, f.told[machine]); diff != "" {
 					t.Error(diff)
@@ -95,8 +94,7 @@ func TestLearner(t *testing.T) {
 
 		// Nothing new costs next to nothing.
 		f.set(func() { clear(f.asked); f.tells = 0 })
-		<-time.After(time.Minute)
-		synctest.Wait()
+		synctest.Sleep(time.Minute)
 		f.set(func() {
 			if f.asked[a] > 6 || f.tells > 12 {
 				t.Errorf("in a minute without news it asked one %d times, and told %d times", f.asked[a], f.tells)

@@ -206,8 +206,7 @@ func newParty(t *testing.T, n int, set func(*Config)) *party {
 // after lets time pass, and then wants the address at exactly these.
 func (p *party) after(d time.Duration, want ...int) {
 	p.t.Helper()
-	<-time.After(d)
-	synctest.Wait()
+	synctest.Sleep(d)
 	var got []int
 	for i, h := range p.hands {
 		if h.has() {

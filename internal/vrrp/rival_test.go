@@ -80,8 +80,7 @@ func TestWhoRemindsTheNeighbours(t *testing.T) {
 			h.mu.Lock()
 			h.announced = nil
 			h.mu.Unlock()
-			<-time.After(in)
-			synctest.Wait()
+			synctest.Sleep(in)
 			h.mu.Lock()
 			defer h.mu.Unlock()
 			if n := len(h.announced); n < least || n > most {

@@ -49,8 +49,8 @@ func (s Service) ask(ctx context.Context, server string) (answer dnsmessage.Mess
 		return answer, err
 	}
 	question, err := (&dnsmessage.Message{
-		Header:    dnsmessage.Header{RecursionDesired: true},
-		Questions: []dnsmessage.Question{{Name: name, Type: dnsmessage.TypeA, Class: dnsmessage.ClassINET}},
+		RecursionDesired: true,
+		Questions:        []dnsmessage.Question{{Name: name, Type: dnsmessage.TypeA, Class: dnsmessage.ClassINET}},
 	}).Pack()
 	if err != nil {
 		return answer, err

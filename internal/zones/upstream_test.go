@@ -10,7 +10,6 @@ import (
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
-	"time"
 
 	"kuorum/internal/component"
 )
@@ -50,8 +49,7 @@ func TestUpstreamWaitsForTheAPI(t *testing.T) {
 			wanted.Store(step.machine)
 			api.Store(step.api)
 			serves.Store(step.serves)
-			<-time.After(3 * lookForNameservers)
-			synctest.Wait()
+			synctest.Sleep(3 * lookForNameservers)
 			if got, err := os.ReadFile(path); string(got) != step.want {
 				t.Errorf("%+v: CoreDNS has %q, %v", step, got, err)
 			}

@@ -371,7 +371,7 @@ func TestEverybodyListensWhereTheyShould(t *testing.T) {
 		if !want.MatchString(fields[3]) {
 			t.Errorf("somebody listens at %s", fields[3])
 		}
-		port := fields[3][strings.LastIndex(fields[3], ":")+1:]
+		_, port, _ := strings.CutLast(fields[3], ":")
 		if len(port) == 5 && !strings.HasPrefix(port, "102") && !strings.HasPrefix(fields[3], "127.") {
 			t.Errorf("an unknown port is open to the network: %s", fields[3])
 		}

@@ -103,7 +103,7 @@ func (w *writer) run(ctx context.Context) {
 	var refusals []string // since then
 	for i, stood := 0, time.Duration(0); ctx.Err() == nil; i++ {
 		name := fmt.Sprintf("%s-%d", w.prefix, i)
-		_, err := w.maps.Create(ctx, &corev1.ConfigMap{ObjectMeta: metav1.ObjectMeta{Name: name}}, metav1.CreateOptions{})
+		_, err := w.maps.Create(ctx, &corev1.ConfigMap{Name: name}, metav1.CreateOptions{})
 		if err == nil {
 			now := disk.stood()
 			w.took(name, now-stood, refusals)
