@@ -58,7 +58,7 @@ func (n nodes) WatchLeases(ctx context.Context, receiver chan []lease.LeaseWatch
 }
 
 // GetNetworkConfig always fails. Only vxlan asks, to make a link again that was deleted: at any address of the
-// machine, and with a panic where there is no IPv6.
+// machine, which need not be the one that the others know.
 func (nodes) GetNetworkConfig(context.Context) (*subnet.Config, error) {
 	return nil, errors.New("the next flanneld makes the link")
 }
