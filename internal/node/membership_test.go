@@ -408,7 +408,6 @@ func TestLeaveAnswersFirst(t *testing.T) {
 // takes long to answer is not.
 func TestSlowStrangers(t *testing.T) {
 	const requestPatience = 10 * time.Second
-	const lingering = requestPatience + 500*time.Millisecond // net/http lets its answer be read before it closes on unread bytes
 	slow := agent.Handle(func(r *http.Request, _ membership.Request) (nothing, error) {
 		<-time.After(10 * requestPatience)
 		return nothing{}, r.Context().Err()
@@ -423,8 +422,8 @@ func TestSlowStrangers(t *testing.T) {
 		"a long answer":        {slow, post + "2\r\n\r\n{}", http.StatusOK, 10 * requestPatience},
 		"to a question":        {slow, "GET / HTTP/1.0\r\n\r\n", http.StatusOK, 10 * requestPatience},
 		"half a request":       {slow, post + "2\r\n\r\n{", http.StatusBadRequest, requestPatience},
-		"one that is not read": {membersOnly(slow), "POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 2\r\n\r\n", http.StatusUnauthorized, lingering},
-		"more than is read":    {agent.Handle(func(*http.Request, nothing) (nothing, error) { return nothing{}, nil }), "POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 9\r\n\r\n{}", http.StatusOK, lingering},
+		"one that is not read": {membersOnly(slow), "POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 2\r\n\r\n", http.StatusUnauthorized, requestPatience},
+		"more than is read":    {agent.Handle(func(*http.Request, nothing) (nothing, error) { return nothing{}, nil }), "POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 9\r\n\r\n{}", http.StatusOK, requestPatience},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -437,19 +436,31 @@ func TestSlowStrangers(t *testing.T) {
 	}
 }
 
-// askRaw sends text to an agent's server, and reads until that hangs up, for an hour at most.
+// askRaw sends text to an agent's server, and reads until that hangs up, for an hour at most. It speaks TLS, as all
+// callers do: net/http ends its side of that at once, and closes a bare pipe half a second later.
 func askRaw(t *testing.T, h http.Handler, request string) (said string, after time.Duration) {
 	t.Helper()
-	door := testnet.NewPipes()
-	server := agent.Server{Listen: func(context.Context, string) (net.Listener, error) { return door, nil }}
-	var serving sync.WaitGroup
-	serving.Go(func() { _ = errors.Join(server.Serve(t.Context(), []string{"pipe"}, h), server.Close()) })
-	t.Cleanup(serving.Wait)
-	theirs, err := door.Dial(t.Context())
+	set, err := pki.NewSet(time.Now())
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer func() { _ = theirs.Close() }()
+	pair, err := tls.X509KeyPair(set.Cluster.Pair().Cert, set.Cluster.Pair().Key)
+	if err != nil {
+		t.Fatal(err)
+	}
+	door := testnet.NewPipes()
+	secured := tls.NewListener(door, &tls.Config{Certificates: []tls.Certificate{pair}})
+	server := agent.Server{Listen: func(context.Context, string) (net.Listener, error) { return secured, nil }}
+	var serving sync.WaitGroup
+	serving.Go(func() { _ = errors.Join(server.Serve(t.Context(), []string{"pipe"}, h), server.Close()) })
+	t.Cleanup(serving.Wait)
+	pipe, err := door.Dial(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer synctest.Sleep(time.Second) // the bubble must outlast that half second
+	defer func() { _ = pipe.Close() }()
+	theirs := tls.Client(pipe, &tls.Config{InsecureSkipVerify: true}) //nolint:gosec // who it is, is not the question
 	begin := time.Now()
 	_, err = io.WriteString(theirs, request)
 	if err := errors.Join(err, theirs.SetReadDeadline(begin.Add(time.Hour))); err != nil {
