@@ -10,6 +10,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+
+	"kuorum/internal/pause"
 )
 
 // apiServer is a TLS server that can do to a balancer what a kube-apiserver
@@ -67,6 +69,10 @@ func (s *apiServer) start() {
 	mux.HandleFunc(fromEtcd, func(w http.ResponseWriter, r *http.Request) {
 		if s.goaway.Load() {
 			w.Header().Set("Connection", "close")
+		}
+		if s.code.Load() == http.StatusUnauthorized {
+			pause.For(r.Context(), 2*cachePause) // a trial looks at its connection meanwhile
+			w.WriteHeader(http.StatusUnauthorized)
 		}
 		cached := r.URL.Query().Get("resourceVersion") == "0"
 		if s.starved.Load() || s.mute.Load() && !cached {

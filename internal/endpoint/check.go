@@ -33,6 +33,7 @@ type session struct {
 	raw     net.Conn          // nil when there is none
 	conn    *http2.ClientConn //nolint:staticcheck // net/http's own has no Ping
 	opened  time.Time         // when conn was
+	stale   atomic.Bool       // its certificate is refused; conn's own SetDoNotReuse races with CanTakeNewRequest
 	// away tells that not even the backend's kernel answers. It is known long before a
 	// check has ended that takes a slow backend into account.
 	away *atomic.Bool
@@ -42,9 +43,12 @@ func newSession(cfg Config, address string) *session {
 	return &session{cfg: cfg, address: address, away: new(atomic.Bool)}
 }
 
+// usable tells whether conn, which must be there, is good for another question.
+func (s *session) usable() bool { return !s.stale.Load() && s.conn.CanTakeNewRequest() }
+
 // connect sees to it that the next question can be asked.
 func (s *session) connect(ctx context.Context) (verdict, error) {
-	if s.conn != nil && !s.conn.CanTakeNewRequest() { // the backend ends it, or has let a question wait for too long
+	if s.conn != nil && !s.usable() { // the backend ends it, or has let a question wait for too long
 		s.close()
 	}
 	if s.conn != nil {
@@ -83,6 +87,7 @@ func (s *session) open(ctx context.Context) (verdict, error) {
 		return classify(err), err
 	}
 	s.raw, s.conn, s.opened = secured, conn, time.Now()
+	s.stale.Store(false)
 	return ready, nil
 }
 
@@ -119,7 +124,7 @@ func (s *session) get(ctx context.Context, path string) (*http.Response, error) 
 	resp, err := s.conn.RoundTrip(req)
 	// The certificate of the handshake may have ended, and a new one be on disk. If none is, not each question costs a handshake.
 	if err == nil && resp.StatusCode == http.StatusUnauthorized && time.Since(s.opened) > slowness*time.Duration(s.cfg.Timeout) {
-		s.conn.SetDoNotReuse()
+		s.stale.Store(true)
 	}
 	return resp, err
 }
@@ -194,7 +199,7 @@ func (p *probe) judge(ctx context.Context) (verdict, error) {
 		case err != nil:
 			// Servers may end an idle connection at any time: ask on a new one.
 			p.close()
-		case time.Since(p.ready) < time.Duration(p.cfg.ReadyInterval) && p.conn.CanTakeNewRequest():
+		case time.Since(p.ready) < time.Duration(p.cfg.ReadyInterval) && p.usable():
 			return ready, nil
 		}
 	}

@@ -139,7 +139,7 @@ func (p *pool) try(ctx context.Context, m *member, s *session) (did bool) {
 	control.Go(func() { p.askForLeader(trying, m, s) })
 	control.Go(func() {
 		for pause.For(trying, cachePause) {
-			if !s.conn.CanTakeNewRequest() { // API servers end connections by chance, see --goaway-chance
+			if !s.usable() { // API servers end connections by chance, see --goaway-chance
 				signal(m.press)
 				cancel()
 			} else if asked := time.Now(); p.locked(p.behind, m) && s.read(ctx, fromCache) {

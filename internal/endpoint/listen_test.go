@@ -3,6 +3,7 @@ package endpoint
 import (
 	"context"
 	"log/slog"
+	"net/http"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -285,6 +286,26 @@ func TestTrialBeginsAnewAfterGoaway(t *testing.T) {
 	s.goaway.Store(true)
 	if p.try(t.Context(), m, session) || len(m.press) == 0 {
 		t.Error("it is not tried again")
+	}
+}
+
+// TestTrialShowsItsNewCertificate: one goroutine of a trial gives the connection up, and another looks at it. `make race` sees how.
+func TestTrialShowsItsNewCertificate(t *testing.T) {
+	a := newAuthority(t)
+	s := newAPIServer(t, a, "s1")
+	cfg := testConfig(a, s).withDefaults()
+	cfg.Timeout = cluster.Duration(5 * time.Second)
+	p := newPool(cfg, 0, slog.New(slog.DiscardHandler))
+	m, session := p.members[0], newSession(cfg, s.address)
+	defer session.close()
+	p.try(t.Context(), m, session)
+	session.opened = time.Now().Add(-time.Hour)
+	s.code.Store(http.StatusUnauthorized)
+	for range 3 {
+		p.try(t.Context(), m, session)
+	}
+	if got := s.accepted.Load(); got != 2 {
+		t.Errorf("refused on an old connection, it has made %d in all", got)
 	}
 }
 
