@@ -41,6 +41,12 @@ func (p *picky) try(r netpolicy.Rules) error {
 	return nil
 }
 
+func (p *picky) tried() int {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.tries
+}
+
 func (p *picky) replace(r netpolicy.Rules) error {
 	if err := p.try(r); err != nil {
 		return err
@@ -114,17 +120,17 @@ func TestRefusedPolicyLetsNothingThrough(t *testing.T) {
 		if len(c.events) != 2 || c.events[0].InvolvedObject.UID != "of-policy" || !strings.Contains(c.events[0].Message, "The kernel of here does not take this policy") {
 			t.Errorf("the events are %+v", c.events)
 		}
-		if m.tries > 50 {
-			t.Errorf("it took %d tries to find two policies", m.tries)
+		if m.tried() > 50 {
+			t.Errorf("it took %d tries to find two policies", m.tried())
 		}
 
 		// Others change: nothing is searched for again, and nothing said.
-		before := m.tries
+		before := m.tried()
 		c.put(inbound("p1", 2000))
 		soon()
 		rules("p1", "tcp dport 2000 accept")
-		if m.tries != before+1 || len(c.events) != 2 || strings.Count(log.String(), "does not take") != 2 {
-			t.Errorf("%d tries for a change, %d events, and it says:\n%s", m.tries-before, len(c.events), log)
+		if m.tried() != before+1 || len(c.events) != 2 || strings.Count(log.String(), "does not take") != 2 {
+			t.Errorf("%d tries for a change, %d events, and it says:\n%s", m.tried()-before, len(c.events), log)
 		}
 
 		c.put(inbound("p7", 777))
@@ -150,11 +156,11 @@ func TestRefusedPolicyLetsNothingThrough(t *testing.T) {
 
 		// A kernel that takes nothing: it is none of the policies.
 		m.set(m.rules, errors.New("no memory"))
-		before = m.tries
+		before = m.tried()
 		c.put(inbound("p1", 3000))
 		soon()
-		if err := k.Err(); err == nil || !strings.Contains(err.Error(), "no memory") || m.tries > before+6 {
-			t.Errorf("it says %v after %d tries", err, m.tries-before)
+		if err := k.Err(); err == nil || !strings.Contains(err.Error(), "no memory") || m.tried() > before+6 {
+			t.Errorf("it says %v after %d tries", err, m.tried()-before)
 		}
 		<-time.After(time.Minute)
 		if last := c.events[len(c.events)-1]; len(c.events) != 4 || last.InvolvedObject.Name != "p1" || !strings.Contains(last.Message, "does not count there") {
@@ -195,10 +201,10 @@ func TestPoliciesThatAreTooMuchTogether(t *testing.T) {
 			}
 			<-time.After(reconsiderEvery)
 		}
-		tries := m.tries
+		tries := m.tried()
 		<-time.After(reconsiderEvery)
-		if m.tries > tries+1 {
-			t.Errorf("it takes %d tries in a minute to see that there is no room yet", m.tries-tries)
+		if m.tried() > tries+1 {
+			t.Errorf("it takes %d tries in a minute to see that there is no room yet", m.tried()-tries)
 		}
 
 		end()
