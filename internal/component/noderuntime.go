@@ -40,7 +40,7 @@ func containerdConfig(m Machine) []byte {
 	if !m.Spec.ConnectsPods() {
 		plugins = "/opt/cni/bin" // where installers of others put theirs
 	}
-	return fmt.Appendf(nil, `version = 3
+	return fmt.Appendf(nil, `version = 4
 root = '/var/lib/containerd'
 state = '/run/containerd'
 # Snapshotters and services that nothing here uses; each costs memory.
@@ -52,7 +52,7 @@ disabled_plugins = [
   'io.containerd.nri.v1.nri',
 ]
 
-[grpc]
+[plugins.'io.containerd.server.v1.grpc']
   address = '%s'
 
 # A layer is on the disk before containerd notes that it has it: else a power

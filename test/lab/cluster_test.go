@@ -43,6 +43,10 @@ func TestThreeServersAreUp(t *testing.T) {
 			}
 		}
 	}
+	// A pin that moves on may leave our file of its settings behind.
+	if strings.Contains(l.run(t, "logs", "cp1", "containerd"), "Configuration migrated") {
+		t.Error("containerd has to migrate its configuration: write it in the version of this release")
+	}
 	// Run again: it finds everything in place and changes nothing.
 	before := l.pids(t, "cp1")
 	kuorum(t, "up", "three")
