@@ -55,7 +55,7 @@ func SocketDestroy(err error) Check {
 	c := Check{Name: "sock-destroy", State: StateOK, Measured: "in the kernel", Why: "the agent ends connections with a member of etcd that is lost"}
 	if err != nil {
 		c.Measured = err.Error()
-		return c.found(StateOK, "after a long partition members of etcd may take two minutes to hear each other, and API servers fail more requests when an etcd node is lost", "use a kernel with CONFIG_INET_DIAG_DESTROY")
+		return c.found(StateOK, "a member of etcd that is cut off during a snapshot may wait two minutes for the next, and API servers fail more requests when an etcd node is lost", "use a kernel with CONFIG_INET_DIAG_DESTROY")
 	}
 	return c
 }

@@ -24,7 +24,7 @@ const (
 	restFactor = 50
 	// longestRest is for a look that was slow because the machine stood still.
 	longestRest = 2 * time.Second
-	// goneAfter is etcd's own limit for a stream on which nothing comes (rafthttp.DefaultConnReadTimeout), which it does not keep.
+	// goneAfter is etcd's own limit for a stream on which nothing comes (rafthttp.DefaultConnReadTimeout). It has none for sending a snapshot.
 	goneAfter = 5 * time.Second
 )
 
@@ -32,8 +32,8 @@ const (
 // such a link stops all writes again and again, and may do so for ever: the followers
 // wait for longer than each break lasts, so that none of them is elected.
 //
-// It also ends the member's connections with one that is gone, so that it dials again. On the old
-// ones it would hear of that one only when TCP tries next, as long after a break as that has lasted (ADR 0059).
+// It also ends the member's connections with one that is gone. A snapshot that was under way would be given up only when TCP
+// tries next, as long after a break as that has lasted, and its receiver gets nothing else until then (ADR 0059).
 type LinkWatch struct {
 	Port     uint16              // of members among themselves
 	Others   func() []netip.Addr // members, without this one
@@ -86,7 +86,7 @@ func (w *LinkWatch) hangUp(silences map[netip.Addr]time.Duration) {
 		switch n, err := host.ResetSilent(w.Port, peer, after); {
 		case err != nil:
 			w.unable.Do(func() {
-				w.Log.Warn("after a partition members of etcd may take two minutes to hear each other", "error", err)
+				w.Log.Warn("a member of etcd that is cut off during a snapshot may wait two minutes for the next", "error", err)
 			})
 		case n > 0:
 			w.Log.Info("connections with a silent member of etcd were ended", "peer", peer, "connections", n)
