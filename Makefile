@@ -44,6 +44,10 @@ unit: ## test without a cluster; no root needed
 	$(go) -C test/conformance test -count=1 .
 	$(go) -C upstream/flannel test -count=1 -trimpath -gcflags=all=-dwarf=false -vet=off .
 
+# No part of "test": everything is compiled once more, and runs several times as long.
+race: bundle ## the tests of "unit" in this module, under the race detector
+	CGO_ENABLED=1 $(go) test -race -count=1 -timeout=20m ./...
+
 lab: ## test with real clusters, as root
 	$(go) run ./cmd/mkbundle needs tests
 	$(MAKE) --no-print-directory -j2 abreast=1 emulated native
@@ -91,4 +95,4 @@ bench: ## measure
 clean: ## remove what was built, the bundle too (the Go cache stays)
 	rm -rf bin build internal/bundle/data
 
-.PHONY: help needs bundle build up down test unit lab emulated native runner smoke conformance lint format check bench clean
+.PHONY: help needs bundle build up down test unit race lab emulated native runner smoke conformance lint format check bench clean
