@@ -245,14 +245,21 @@ func (p *pool) answer(ctx context.Context, m *member, v verdict) {
 	}
 }
 
-func TestTrialTellsEtcdFromProcessors(t *testing.T) {
+// onTrial is an API server, a pool of which it is the only member, and a session with it that ends with the test.
+func onTrial(t *testing.T, timeout time.Duration) (*apiServer, *pool, *session) {
+	t.Helper()
 	a := newAuthority(t)
 	s := newAPIServer(t, a, "s1")
 	cfg := testConfig(a, s).withDefaults()
-	cfg.Timeout = cluster.Duration(4 * cachePause)
-	p := newPool(cfg, 0, slog.New(slog.DiscardHandler))
-	m, session := p.members[0], newSession(cfg, s.address)
-	defer session.close()
+	cfg.Timeout = cluster.Duration(timeout)
+	session := newSession(cfg, s.address)
+	t.Cleanup(session.close)
+	return s, newPool(cfg, 0, slog.New(slog.DiscardHandler)), session
+}
+
+func TestTrialTellsEtcdFromProcessors(t *testing.T) {
+	s, p, session := onTrial(t, 4*cachePause)
+	m := p.members[0]
 	eventually(t, "it works", func() bool { return p.try(t.Context(), m, session) })
 	m.idle = true // so it is behind
 	s.starved.Store(true)
@@ -274,13 +281,8 @@ func TestTrialTellsEtcdFromProcessors(t *testing.T) {
 }
 
 func TestTrialBeginsAnewAfterGoaway(t *testing.T) {
-	a := newAuthority(t)
-	s := newAPIServer(t, a, "s1")
-	cfg := testConfig(a, s).withDefaults()
-	cfg.Timeout = cluster.Duration(5 * time.Second)
-	p := newPool(cfg, 0, slog.New(slog.DiscardHandler))
-	m, session := p.members[0], newSession(cfg, s.address)
-	defer session.close()
+	s, p, session := onTrial(t, 5*time.Second)
+	m := p.members[0]
 	m.idle = true
 	s.mute.Store(true)
 	s.goaway.Store(true)
@@ -291,13 +293,8 @@ func TestTrialBeginsAnewAfterGoaway(t *testing.T) {
 
 // TestTrialShowsItsNewCertificate: one goroutine of a trial gives the connection up, and another looks at it. `make race` sees how.
 func TestTrialShowsItsNewCertificate(t *testing.T) {
-	a := newAuthority(t)
-	s := newAPIServer(t, a, "s1")
-	cfg := testConfig(a, s).withDefaults()
-	cfg.Timeout = cluster.Duration(5 * time.Second)
-	p := newPool(cfg, 0, slog.New(slog.DiscardHandler))
-	m, session := p.members[0], newSession(cfg, s.address)
-	defer session.close()
+	s, p, session := onTrial(t, 5*time.Second)
+	m := p.members[0]
 	p.try(t.Context(), m, session)
 	session.opened = time.Now().Add(-time.Hour)
 	s.code.Store(http.StatusUnauthorized)
