@@ -48,7 +48,7 @@ func (s *session) usable() bool { return !s.stale.Load() && s.conn.CanTakeNewReq
 
 // connect sees to it that the next question can be asked.
 func (s *session) connect(ctx context.Context) (verdict, error) {
-	if s.conn != nil && !s.usable() { // the backend ends it, or has let a question wait for too long
+	if s.conn != nil && !s.usable() { // the backend ends it, refuses its certificate, or has let a question wait for too long
 		s.close()
 	}
 	if s.conn != nil {
