@@ -224,6 +224,35 @@ func (k *keeper) tick() {
 	}
 }
 
+// formerInterval is between two checks of a former holder's balancer.
+const formerInterval = 500 * time.Millisecond
+
+// checkFormer has no more packets passed on to a balancer that hangs: its kernel would take them, and its clients wait.
+func (k *keeper) checkFormer(ctx context.Context) {
+	side, begun := k.moves(), time.Now()
+	if from := side.For(); from.IsValid() && k.hangs(ctx, netip.AddrPortFrom(from, k.fronts[0].Port())) {
+		k.log.WarnContext(ctx, "the balancer of the virtual IP's former holder hangs", "machine", from)
+		side.Lost(from, begun)
+	}
+}
+
+// hangs tells whether another balancer leaves a TLS handshake without any answer for as long as the slowest backend gets
+// for a ping. One that works closes the connection sooner if the API server behind it is silent. No connection is kept: a
+// balancer that stops would wait for it.
+func (c Config) hangs(ctx context.Context, balancer netip.AddrPort) bool {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	answer := make(chan error, 1)
+	go func() {
+		s := newSession(c, balancer.String())
+		defer s.close()
+		_, err := s.open(ctx)
+		answer <- err
+	}()
+	late, _ := await(answer, slowness*time.Duration(c.Timeout))
+	return late
+}
+
 // passNoMore has react tell those whose packets were passed on. The address may have moved on: its holder knows nothing of this.
 func (k *keeper) passNoMore() {
 	k.unpassed.Store(true)

@@ -69,3 +69,25 @@ func TestFormerHeirTellsWhomOthersServed(t *testing.T) {
 		out.expect(t, "nothing is passed on any more", k.fronts[0], false, client)
 	})
 }
+
+func TestWhichBalancerHangs(t *testing.T) {
+	a := newAuthority(t)
+	server := newAPIServer(t, a, "cp1")
+	cfg := testConfig(a, server).withDefaults()
+	works := startBalancer(t, a, cfg)
+	works.await(Healthy, server)
+	ended := localListener(t)
+	closeAll(ended)
+	hangs := func(address string) bool { return cfg.hangs(t.Context(), netip.MustParseAddrPort(address)) }
+	if hangs(works.front) || hangs(ended.Addr().String()) {
+		t.Error("one hangs that works, or that has ended")
+	}
+	server.kill()
+	if hangs(works.front) {
+		t.Error("one hangs that has no API server")
+	}
+	cfg.Timeout /= 100
+	if !hangs(localListener(t).Addr().String()) {
+		t.Error("one does not hang whose kernel alone answers")
+	}
+}

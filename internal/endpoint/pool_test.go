@@ -7,7 +7,6 @@ import (
 	"log/slog"
 	"maps"
 	"net"
-	"net/netip"
 	"slices"
 	"sync"
 	"syscall"
@@ -259,25 +258,18 @@ func TestOutlook(t *testing.T) {
 	}
 }
 
-// A server that stops in order refuses connections, and its balancer still serves those that a move has left there.
-// It may miss a ping, too.
-func TestOutlookOnTheDead(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		p := fakePool(4)
-		p.record(t.Context(), p.members[3], judged(ready))
-		<-time.After(time.Minute)
-		p.members[1].away.Store(true)
-		for i, v := range []verdict{lost, lost, refused, ready} {
-			p.members[i].Address = fmt.Sprintf("198.18.0.%d:6444", i)
-			p.record(t.Context(), p.members[i], judged(v))
-		}
-		for _, want := range []string{"[198.18.0.1]", "[198.18.0.0 198.18.0.1]"} {
-			if dead := slices.SortedFunc(maps.Keys(p.outlook().dead), netip.Addr.Compare); fmt.Sprint(dead) != want {
-				t.Errorf("dead are %v, want %s", dead, want)
-			}
-			<-time.After(surelyDead)
-		}
-	})
+// Where an API server alone is frozen, or stops, its balancer still serves the connections that a move has left there.
+func TestOutlookOnWhoIsAway(t *testing.T) {
+	p := fakePool(4)
+	p.members[1].away.Store(true)
+	p.members[3].away.Store(true) // one packet was lost
+	for i, v := range []verdict{lost, lost, refused, ready} {
+		p.members[i].Address = fmt.Sprintf("198.18.0.%d:6444", i)
+		p.record(t.Context(), p.members[i], judged(v))
+	}
+	if away := slices.Collect(maps.Keys(p.outlook().away)); fmt.Sprint(away) != "[198.18.0.1]" {
+		t.Errorf("away are %v", away)
+	}
 }
 
 func TestMajorityIsNotAssumed(t *testing.T) {

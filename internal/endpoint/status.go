@@ -89,14 +89,14 @@ type outlook struct {
 	lit   bool
 	reach reach
 	works time.Time // when one has last said that it is ready, which takes a quorum of etcd
-	// dead are the machines that are away or seem frozen, and since when their API servers are down; mostly nil.
-	dead map[netip.Addr]time.Time
+	// away are the machines of which not even the kernel answers, and since when their API servers are down; mostly nil.
+	away map[netip.Addr]time.Time
 }
 
 func (p *pool) outlook() outlook {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	o, common := outlook{reach: p.reach(), dead: p.deadMachines()}, time.Since(p.dimmed) < commonFor
+	o, common := outlook{reach: p.reach(), away: p.awayMachines()}, time.Since(p.dimmed) < commonFor
 	for _, m := range p.members {
 		common = common && m.state != Refused
 		o.lit = o.lit || m.serves()
@@ -108,23 +108,18 @@ func (p *pool) outlook() outlook {
 	return o
 }
 
-// surelyDead is how long an API server must be silent whose kernel answers before its machine counts as dead: one that stops
-// in order may miss a ping, and its balancer serves on.
-const surelyDead = time.Second
-
-// deadMachines needs the mutex.
-func (p *pool) deadMachines() (dead map[netip.Addr]time.Time) {
-	now := time.Now()
+// awayMachines needs the mutex.
+func (p *pool) awayMachines() (away map[netip.Addr]time.Time) {
 	for _, m := range p.members {
-		if !p.dead(m, now) || !m.away.Load() && now.Sub(m.since) < surelyDead {
+		if m.state != Down || !m.away.Load() {
 			continue
 		}
-		if dead == nil {
-			dead = map[netip.Addr]time.Time{}
+		if away == nil {
+			away = map[netip.Addr]time.Time{}
 		}
-		dead[m.machine()] = m.since
+		away[m.machine()] = m.since
 	}
-	return dead
+	return away
 }
 
 // Reached tells whether any API server answers its clients, by the last checks. It does not block.

@@ -49,6 +49,8 @@ type keeper struct {
 	unpassed atomic.Bool
 	// shun has new clients led to other machines than that one; nil but in a whole balancer. It must not block.
 	shun func(machine netip.Addr)
+	// hangs is Config.hangs; nil but in a whole balancer.
+	hangs func(ctx context.Context, balancer netip.AddrPort) bool
 	// repeaters speak for the router while this process, through which all clients go, gets no processor.
 	repeaters vrrp.Repeaters
 
@@ -92,6 +94,7 @@ func (k *keeper) run(ctx, serving context.Context, look func() outlook) {
 	all.Go(func() { k.follow(ctx, look) })
 	all.Go(func() { beat(ctx, k.tick) }) // it may wait for nft, and the router must not
 	all.Go(func() { k.react(ctx) })
+	all.Go(func() { watch(ctx, formerInterval, nil, k.checkFormer) })
 	over := make(chan struct{})
 	defer close(over) // the last that is remembered is that the address was given up
 	all.Go(func() { k.remember(over) })
@@ -226,7 +229,7 @@ func (k *keeper) watch(ln net.Listener) {
 	}
 }
 
-// follow tells the router how the balancer is, and a move in order who has died. Light counts at once, darkness after a
+// follow tells the router how the balancer is, and a move in order who is away. Light counts at once, darkness after a
 // while. One that is apart from the others for so long that one of them has taken the
 // address is impaired until it has heard that: it would take it back, and end all
 // connections once more.
@@ -268,7 +271,7 @@ func (k *keeper) follow(ctx context.Context, look func() outlook) {
 		if runner := k.router(); call.due(now, o) && runner != nil {
 			runner.Remind()
 		}
-		for machine, since := range o.dead {
+		for machine, since := range o.away {
 			k.moves().Lost(machine, since)
 		}
 	})

@@ -164,7 +164,7 @@ func TestFormerHolderIsLost(t *testing.T) {
 	l.awaitReady(t)
 	holder := l.holder(t, "cp1", "cp2", "cp3")
 	client, heir := others(holder)[0], others(holder)[1]
-	for _, fault := range []string{"cut", "pause"} {
+	for _, fault := range []string{"cut NODE", "pause NODE", "pause NODE/endpoint"} {
 		t.Run(fault, func(t *testing.T) {
 			l.awaitMovesOver(t, 2*handover.Window, heir, client)
 			l.onceWell(t, "leader", "move", "etcd", heir) // an election would end the watch, too
@@ -174,7 +174,7 @@ func TestFormerHolderIsLost(t *testing.T) {
 				if tables := l.on(t, heir, "nft", "list", "tables"); !strings.Contains(tables, "netdev kuorum-vip") {
 					t.Errorf("%s passes nothing on:\n%s", heir, tables)
 				}
-				l.fault(t, fault, holder)
+				l.fault(t, strings.Fields(strings.Replace(fault, "NODE", holder, 1))...)
 			})
 		})
 		l.awaitReady(t)
