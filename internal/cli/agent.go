@@ -24,6 +24,7 @@ import (
 	"kuorum/internal/podnet"
 	"kuorum/internal/relay"
 	"kuorum/internal/spool"
+	"kuorum/internal/supervise"
 	"kuorum/internal/vrrp"
 )
 
@@ -36,7 +37,7 @@ func (a *app) agentCommand() *cobra.Command {
 		Long: `Runs the node that /etc/kuorum describes; where there is none, it waits until kuorum join has
 made the machine one. SIGTERM ends its pods, stops its components in reverse
 order and ends it; SIGUSR1, or a crash, ends the agent alone and leaves them to
-the next one.`,
+the next one. It pings systemd's watchdog, if its unit has WatchdogSec.`,
 		Hidden: true,
 		Args:   cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -82,6 +83,7 @@ func (a *app) agent(ctx context.Context, options node.Options) error {
 		}
 	}
 	options.Version, options.Kuorum, options.Log, options.Stop = release, exe, a.logger(), ctx.Done()
+	options.Pinger = supervise.NewPinger(a.process.Env)
 	return node.Run(running, options)
 }
 

@@ -84,7 +84,7 @@ func (a *app) faultPause() *cobra.Command {
 		Long: `Holds all processes of a machine where they are, pods too, or sends SIGSTOP to one component. Connections stay
 open and are not answered. A machine that goes off is not paused any more when it is on again. An agent
 starts a component anew that has stood still for half a minute, etcd and kube-apiserver after a minute and a half.
-To keep one still for longer, pause the agent too.`,
+An agent that stands still is started anew itself, within about a minute.`,
 		Example: `  kuorum fault pause cp1 --for 30s
   kuorum fault pause leader/etcd`,
 	})

@@ -47,6 +47,9 @@ const wireFD = 3
 // programPath is where a machine sees our own program.
 const programPath = "/usr/local/bin/kuorum"
 
+// notifySocket is where a machine's init hears that the agent does not hang.
+const notifySocket = "/run/kuorum-notify.sock"
+
 // report is the machine's answer to its blueprint, and the lab process' to what
 // it does not do.
 type report struct {
@@ -72,7 +75,7 @@ func WaitForPower() error {
 }
 
 // Init is process 1 of a machine: it builds the machine, then starts the
-// agent, starts it again whenever it ends, and reaps what nobody waits for.
+// agent, starts it again whenever it ends or hangs, and reaps what nobody waits for.
 // It ends, and with it the machine, when the lab says stop or goes away.
 func Init(log *slog.Logger) error {
 	file := os.NewFile(wireFD, "lab")
@@ -90,16 +93,24 @@ func Init(log *slog.Logger) error {
 	if err := json.Unmarshal(line, &plan); err != nil {
 		return fmt.Errorf("cannot read the blueprint: %w", err)
 	}
-	if err := build(plan); err != nil {
+	fail := func(err error) error {
 		_ = json.NewEncoder(wire).Encode(report{Error: err.Error()}) // the lab sees our end as well
 		return err
 	}
+	if err := build(plan); err != nil {
+		return fail(err)
+	}
+	watchdog, err := supervise.NewWatchdog(notifySocket)
+	if err != nil {
+		return fail(err)
+	}
+	defer func() { _ = watchdog.Close() }()
 	children := make(chan os.Signal, 1)
 	signal.Notify(children, syscall.SIGCHLD)
 	if err := json.NewEncoder(wire).Encode(report{}); err != nil {
 		return fmt.Errorf("cannot report to the lab: %w", err)
 	}
-	i := initProcess{argv: plan.Agent, log: log, children: children}
+	i := initProcess{argv: plan.Agent, log: log, children: children, watchdog: watchdog}
 	return i.run(commands(in))
 }
 
@@ -235,7 +246,9 @@ type initProcess struct {
 	argv     []string
 	log      *slog.Logger
 	children <-chan os.Signal
-	agent    int // pid, 0 while there is none
+	watchdog *supervise.Watchdog
+	agent    int                // pid, 0 while there is none
+	unwatch  context.CancelFunc // of that one
 	started  time.Time
 	failures int // agents in a row that have ended soon
 }
@@ -260,11 +273,8 @@ func (i *initProcess) run(words <-chan string) error {
 				restart.Reset(time.Second)
 			}
 		case <-i.children:
-			for _, pid := range host.Reap() {
-				if pid == i.agent {
-					i.agent = 0
-					restart.Reset(i.againAfter())
-				}
+			if i.reap() {
+				restart.Reset(i.againAfter())
 			}
 		case word, ok := <-words:
 			if !ok {
@@ -288,13 +298,18 @@ func (i *initProcess) startAgent(flags ...string) error {
 	}
 	defer log.Close()
 	p, err := os.StartProcess(i.argv[0], slices.Concat(i.argv, flags), &os.ProcAttr{
-		Dir: "/", Env: os.Environ(), Files: []*os.File{nil, log, log},
+		Dir: "/", Env: append(os.Environ(), i.watchdog.Env()...), Files: []*os.File{nil, log, log},
 	})
 	if err != nil {
 		return err
 	}
-	i.agent, i.started = p.Pid, time.Now()
-	return p.Release() // we reap it ourselves
+	ctx, unwatch := context.WithCancel(context.Background())
+	i.agent, i.started, i.unwatch = p.Pid, time.Now(), unwatch
+	go func() {
+		i.watchdog.Watch(ctx, p, i.log.With("process", "agent"))
+		_ = p.Release() // we reap it ourselves
+	}()
+	return nil
 }
 
 func agentLog() (*os.File, error) {
@@ -341,10 +356,16 @@ func (i *initProcess) reapUntil(ctx context.Context, words <-chan string, done f
 		case <-i.children:
 		case <-tick.C:
 		}
-		for _, pid := range host.Reap() {
-			if pid == i.agent {
-				i.agent = 0
-			}
-		}
+		i.reap()
 	}
+}
+
+// reap tells whether the agent is among the processes that have ended.
+func (i *initProcess) reap() bool {
+	if !slices.Contains(host.Reap(), i.agent) {
+		return false
+	}
+	i.agent = 0
+	i.unwatch()
+	return true
 }

@@ -42,6 +42,8 @@ type Options struct {
 	// Machines of a lab share this computer, this one included; 0: it is the node's.
 	Machines int
 	Log      *slog.Logger
+	// Pinger is of whoever has started the agent, and starts another when this one hangs.
+	Pinger supervise.Pinger
 	// Stop, when closed, makes the agent stop the node's components in
 	// reverse order and return. Ending the context of Run instead leaves them
 	// running for the next agent.

@@ -4,10 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"net/netip"
 	"os"
 	"path/filepath"
 	"slices"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -16,6 +18,7 @@ import (
 	"kuorum/internal/host"
 	"kuorum/internal/membership"
 	"kuorum/internal/podnet"
+	"kuorum/internal/supervise"
 )
 
 // lookEvery is how often a machine that is no node looks whether it has become
@@ -68,6 +71,10 @@ func (a *Agent) lastOrder(end error) error {
 func Run(ctx context.Context, options Options) error {
 	api := newAPI(component.EtcDir, options.Log)
 	defer func() { _ = api.Close() }()
+	var present atomic.Pointer[Agent]
+	pinging, done := context.WithCancel(context.WithoutCancel(ctx)) // components may be stopping after that
+	defer done()
+	go ping(pinging, options.Pinger, &present, options.Log)
 	for ctx.Err() == nil {
 		disk, err := awaitNode(ctx, options)
 		if err != nil {
@@ -80,6 +87,7 @@ func Run(ctx context.Context, options Options) error {
 		if err != nil {
 			return err
 		}
+		present.Store(a)
 		err = a.Run(ctx)
 		options.struck = errors.Is(err, errStruck) // not of the node that this machine may be next
 		if errors.Is(err, errReread) {
@@ -104,6 +112,18 @@ func Run(ctx context.Context, options Options) error {
 		}
 	}
 	return nil
+}
+
+// ping goes on while the supervisor's lock can be had, without which no component is started again.
+func ping(ctx context.Context, p supervise.Pinger, present *atomic.Pointer[Agent], log *slog.Logger) {
+	err := p.Run(ctx, func() {
+		if a := present.Load(); a != nil {
+			a.supervisor.States()
+		}
+	})
+	if err != nil {
+		log.ErrorContext(ctx, "this agent cannot show that it does not hang", "error", err)
+	}
 }
 
 // writeOutdated writes the files of what runs on as it was started until the node's turn. All others have the

@@ -12,7 +12,7 @@ import (
 )
 
 // TestWhatHangsComesBack: nobody thaws the components of the server that has the virtual IP. On another
-// an agent begins beside one that hangs already, and on the third a firewall keeps a probe from one that is well.
+// the agent hangs too, so the next begins beside one that hangs already, and on the third a firewall keeps a probe from one that is well.
 func TestWhatHangsComesBack(t *testing.T) {
 	l := threeServersBeside(t)
 	defer l.sparesContainers(t)()
@@ -23,27 +23,31 @@ func TestWhatHangsComesBack(t *testing.T) {
 	defer unwall()
 	kubelet := l.pids(t, walled)["kubelet"]
 
-	type process struct{ node, name string }
-	frozen := map[process]int{{adopter, "coredns"}: l.pids(t, adopter)["coredns"]}
-	for name, pid := range l.pids(t, holder) {
-		frozen[process{holder, name}] = pid
+	adopted, frozen := l.pids(t, adopter), l.pids(t, holder)
+	defer l.run(t, "fault", "heal", "--all") // if the test fails
+	l.fault(t, "pause", adopter+"/agent")
+	l.fault(t, "pause", adopter+"/coredns")
+	for _, pid := range frozen {
+		l.on(t, holder, "kill", "-STOP", strconv.Itoa(pid))
+		defer l.tryOn(t, holder, "kill", "-CONT", strconv.Itoa(pid))
 	}
-	for p, pid := range frozen {
-		l.on(t, p.node, "kill", "-STOP", strconv.Itoa(pid))
-		defer l.tryOn(t, p.node, "kill", "-CONT", strconv.Itoa(pid)) // if the test fails
-	}
-	l.run(t, "fault", "kill", adopter+"/agent")
 	allBackBut := func(spared ...string) error {
-		now := map[string]map[string]int{holder: l.pids(t, holder), adopter: l.pids(t, adopter)}
-		for p, pid := range frozen {
-			if hangs := now[p.node][p.name] == pid; hangs != slices.Contains(spared, p.name) {
-				return fmt.Errorf("%s of %s hangs on: %t, while %q are to", p.name, p.node, hangs, spared)
+		now := l.pids(t, holder)
+		for name, pid := range frozen {
+			if hangs := now[name] == pid; hangs != slices.Contains(spared, name) {
+				return fmt.Errorf("%s of %s hangs on: %t, while %q are to", name, holder, hangs, spared)
 			}
 		}
 		return nil
 	}
 	patiently(t, time.Minute, func() error { return allBackBut("etcd", "kube-apiserver") })
 	patiently(t, 90*time.Second, func() error { return allBackBut() })
+	patiently(t, 45*time.Second, func() error {
+		if now := l.pids(t, adopter); now["coredns"] == adopted["coredns"] || now["etcd"] != adopted["etcd"] {
+			return fmt.Errorf("the next agent of %s is to replace CoreDNS, and to adopt etcd: it has %v after %v", adopter, now, adopted)
+		}
+		return nil
+	})
 	unwall()
 	l.awaitReady(t)
 	l.holder(t, others("")...)
