@@ -171,6 +171,10 @@ func (f Facts) cgroups() Check {
 			"enable them: the kernel's command line (cgroup_enable=, cgroup_disable=) or its configuration")
 	}
 	c.Measured = version + ": " + strings.Join(needed, ", ")
+	if f.CgroupV1 {
+		return c.found(StateOK, "control groups are of version 1, which containerd will drop by May 2029",
+			"nothing yet; before then start the machine with systemd.unified_cgroup_hierarchy=1")
+	}
 	return c
 }
 

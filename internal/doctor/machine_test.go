@@ -54,7 +54,7 @@ func TestMachine(t *testing.T) {
 		{"no namespaces", func(f *Facts) { f.NoNamespace = []string{"net", "ipc"} }, "failed namespaces: this kernel has no net, ipc namespaces"},
 		{"no memory controller", func(f *Facts) { f.Controllers = []string{"cpu", "cpuset", "pids"} }, "failed cgroups: control groups lack the controllers memory"},
 		{"no control groups", func(f *Facts) { f.Controllers = nil }, "failed cgroups: there are no control groups"},
-		{"version 1", func(f *Facts) { f.CgroupV1 = true }, ""},
+		{"version 1", func(f *Facts) { f.CgroupV1 = true }, "ok cgroups: control groups are of version 1, which containerd will drop by May 2029"},
 		{"no free memory", func(f *Facts) { f.Memory.Available = 500*mib - 1 }, "failed memory: there is too little free memory for a server"},
 		{"enough free memory", func(f *Facts) { f.Memory.Available = 500 * mib }, ""},
 		{"little memory", func(f *Facts) { f.Memory.Total = 1700*mib - 1 }, "warning memory: the machine has little memory: a server should have 1.7 GiB"},
