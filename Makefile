@@ -42,6 +42,7 @@ test: needs bundle build lint unit lab smoke ## everything that must pass, from 
 unit: ## test without a cluster; no root needed
 	GOGC=400 $(go) test -count=1 -timeout=5m ./...
 	$(go) -C test/conformance test -count=1 .
+	$(go) -C upstream/heap test -count=1 .
 	$(go) -C upstream/flannel test -count=1 -trimpath -gcflags=all=-dwarf=false -vet=off .
 
 # No part of "test": everything is compiled once more, and runs several times as long.

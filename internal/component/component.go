@@ -100,6 +100,9 @@ const trimmed = "KUORUM_TRIM_HEAP=1"
 // their work (ADR 0046).
 func largeHeap() []string { return []string{"GOGC=50", trimmed} }
 
+// roomyHeap is for the API server: all requests wait while it collects garbage, so with room for more of that it does so less often.
+func roomyHeap() []string { return append(largeHeap(), "KUORUM_HEAP_ROOM=200") }
+
 // noHeapProfile spares a Go program the table in which it notes where it has allocated: half a megabyte or more.
 const noHeapProfile = "GODEBUG=memprofilerate=0"
 

@@ -30,7 +30,7 @@ func apiserver(m Machine) Component {
 		Nice:  beforePods,
 		Group: group,
 		Args:  slices.Concat(apiserverArgs(m), tolerations(s.Spec.Kubernetes.NodeLifecycle), featureGates(m)),
-		Heap:  largeHeap(),
+		Heap:  roomyHeap(),
 		After: after,
 		// Etcd waits 7 s for the watches of an API server before it ends.
 		With: after,

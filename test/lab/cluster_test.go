@@ -427,13 +427,13 @@ func TestPrivateKeysAreOwnersOnly(t *testing.T) {
 	}
 }
 
-// TestHeapsAreTrimmed: an API server of a lab gives back the memory that its start has taken.
+// TestHeapsAreTrimmed: an API server of a lab gives back the memory that its start has taken, and has room for garbage from then on.
 func TestHeapsAreTrimmed(t *testing.T) {
 	l := threeServers(t)
-	trimmed := regexp.MustCompile(`(?m)^go_gc_cycles_forced_gc_cycles_total [1-9]`)
+	trimmed := regexp.MustCompile(`(?ms)^go_gc_cycles_forced_gc_cycles_total [1-9].*^go_gc_gogc_percent ([6-9]\d|\d{3})$`)
 	eventually(t, 30*time.Second, func() error {
 		if r := try(t, "-c", l.name, "kubectl", "get", "--raw", "/metrics"); !trimmed.MatchString(r.out) {
-			return fmt.Errorf("it has never trimmed its heap: %s", r.talk)
+			return fmt.Errorf("it has never trimmed its heap, or has no room: %s", r.talk)
 		}
 		return nil
 	})

@@ -1,11 +1,12 @@
-// Package heap lets the upstream programs of a lab give memory back that they need no more (ADR 0046). It is
-// for the main programs in the directories beside it.
+// Package heap lets the upstream programs of a lab give memory back that they need no more, and have more of it
+// while they work (ADR 0046). It is for the main programs in the directories beside it.
 package heap
 
 import (
 	"os"
 	"runtime/debug"
 	"runtime/metrics"
+	"strconv"
 	"time"
 )
 
@@ -19,30 +20,76 @@ const (
 	// trimAnyway is for what was in use at the last trim, and is garbage now. It costs no collection more:
 	// the runtime makes one after two minutes without any.
 	trimAnyway = 110 * time.Second
+	// fillsWithin is how soon a program that is busy would fill its room.
+	fillsWithin = 40 * time.Second
 )
 
 // Trim collects garbage whenever the program has grown, and gives what that frees back to the kernel. A small
 // GOGC keeps a heap as small, but collects as often as the program fills its slack: fifty times while an API
 // server starts. It returns at once where KUORUM_TRIM_HEAP is not set, and else never.
+//
+// From its first trim on a program may have as many MiB of garbage as KUORUM_HEAP_ROOM says, if GOGC allows less. It is
+// not trimmed while it is busy filling them.
 func Trim() {
 	if os.Getenv("KUORUM_TRIM_HEAP") == "" {
 		return
 	}
-	var trimmed uint64
-	var last time.Time
+	mib, _ := strconv.ParseUint(os.Getenv("KUORUM_HEAP_ROOM"), 10, 32) // no number: no room
+	start := measure()
+	h := history{room: mib << 20, gogc: start.gogc, last: start}
 	for rest := lookEvery; ; {
 		now := <-time.After(rest)
-		if held() > trimmed+trimmed/slack || now.Sub(last) >= trimAnyway {
+		if h.due(measure()) {
 			debug.FreeOSMemory()
-			trimmed, last = held(), now
+			h.trimmed = measure()
 		}
+		debug.SetGCPercent(h.percent())
 		rest = max(lookEvery, restFactor*time.Since(now))
 	}
 }
 
-// held is how many bytes of the kernel's memory the Go runtime has.
-func held() uint64 {
-	samples := []metrics.Sample{{Name: "/memory/classes/total:bytes"}, {Name: "/memory/classes/heap/released:bytes"}}
-	metrics.Read(samples)
-	return samples[0].Value.Uint64() - samples[1].Value.Uint64()
+// sample is the heap at a moment, in bytes.
+type sample struct {
+	at        time.Time
+	held      uint64 // of the kernel's memory, by the Go runtime
+	live      uint64 // after the last collection
+	allocated uint64 // since the start
+	gogc      uint64 // in per cent
+}
+
+func measure() sample {
+	s := []metrics.Sample{
+		{Name: "/memory/classes/total:bytes"}, {Name: "/memory/classes/heap/released:bytes"},
+		{Name: "/gc/heap/live:bytes"}, {Name: "/gc/heap/allocs:bytes"}, {Name: "/gc/gogc:percent"},
+	}
+	metrics.Read(s)
+	value := func(i int) uint64 { return s[i].Value.Uint64() }
+	return sample{at: time.Now(), held: value(0) - value(1), live: value(2), allocated: value(3), gogc: value(4)}
+}
+
+// history decides by the samples of one program.
+type history struct {
+	room    uint64 // bytes
+	gogc    uint64 // that it was started with
+	last    sample
+	trimmed sample // right after the last trim; zero before the first
+}
+
+// due takes the next sample, and tells whether to trim now. The pages of a busy program would be back within seconds.
+func (h *history) due(now sample) bool {
+	rate := float64(now.allocated-h.last.allocated) / now.at.Sub(h.last.at).Seconds()
+	h.last = now
+	if h.trimmed.at.IsZero() {
+		return true
+	}
+	if h.room > 0 && rate*fillsWithin.Seconds() >= float64(h.room) {
+		return false
+	}
+	return now.held > h.trimmed.held+h.trimmed.held/slack || now.at.Sub(h.trimmed.at) >= trimAnyway
+}
+
+// percent is the GOGC that leaves the room to the heap of the last sample. It is never more than 300: the heap
+// may be far larger by the next.
+func (h *history) percent() int {
+	return int(max(h.gogc, min(100*h.room/max(h.last.live, 1), 300)))
 }
