@@ -125,7 +125,7 @@ func Run(ctx context.Context, path string, repeaters vrrp.Repeaters, log *slog.L
 	}
 	if cfg.VIP != nil {
 		b.keeper = newKeeper(*cfg.VIP, log)
-		b.keeper.shun, b.keeper.hangs, b.keeper.repeaters = b.pool.shun, b.cfg.hangs, repeaters
+		b.keeper.shun, b.keeper.repeaters = b.pool.shun, repeaters
 	}
 	fronts, status, err := b.listen(ctx)
 	if err != nil {

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net"
 	"net/http"
 	"net/netip"
 	"slices"
@@ -224,33 +225,46 @@ func (k *keeper) tick() {
 	}
 }
 
-// formerInterval is between two checks of a former holder's balancer.
-const formerInterval = 500 * time.Millisecond
+const (
+	// formerInterval is between two checks of a former holder's balancer.
+	formerInterval = 500 * time.Millisecond
+	// formerPatience is what that gets for an answer. A SYN that was lost is sent again after half of it.
+	formerPatience = 2 * time.Second
+)
 
 // checkFormer has no more packets passed on to a balancer that hangs: its kernel would take them, and its clients wait.
 func (k *keeper) checkFormer(ctx context.Context) {
 	side, begun := k.moves(), time.Now()
-	if from := side.For(); from.IsValid() && k.hangs(ctx, netip.AddrPortFrom(from, k.fronts[0].Port())) {
-		k.log.WarnContext(ctx, "the balancer of the virtual IP's former holder hangs", "machine", from)
+	if from := side.For(); from.IsValid() && silentFront(ctx, netip.AddrPortFrom(from, k.fronts[0].Port()), formerPatience) {
+		k.log.WarnContext(ctx, "the balancer of the virtual IP's former holder does not answer", "machine", from)
 		side.Lost(from, begun)
 	}
 }
 
-// hangs tells whether another balancer leaves a TLS handshake without any answer for as long as the slowest backend gets
-// for a ping. One that works closes the connection sooner if the API server behind it is silent. No connection is kept: a
-// balancer that stops would wait for it.
-func (c Config) hangs(ctx context.Context, balancer netip.AddrPort) bool {
+// silentFront tells whether another balancer takes that long to close the connection of a client that leaves without a word.
+// That takes its process, and no API server: how slow those are says nothing of it.
+func silentFront(ctx context.Context, front netip.AddrPort, patience time.Duration) bool {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	answer := make(chan error, 1)
-	go func() {
-		s := newSession(c, balancer.String())
-		defer s.close()
-		_, err := s.open(ctx)
-		answer <- err
-	}()
-	late, _ := await(answer, slowness*time.Duration(c.Timeout))
+	go func() { answer <- knock(ctx, front) }()
+	late, _ := await(answer, patience) // a refusal is an answer too
 	return late
+}
+
+// knock blocks until the other side has ended the connection, or ctx ends.
+func knock(ctx context.Context, front netip.AddrPort) error {
+	conn, err := (&net.Dialer{}).DialTCP(ctx, "tcp", netip.AddrPort{}, front)
+	if err != nil {
+		return err
+	}
+	defer closeAll(conn)
+	defer context.AfterFunc(ctx, func() { closeAll(conn) })()
+	if err := conn.CloseWrite(); err != nil {
+		return err
+	}
+	_, err = conn.Read(make([]byte, 1))
+	return err
 }
 
 // passNoMore has react tell those whose packets were passed on. The address may have moved on: its holder knows nothing of this.

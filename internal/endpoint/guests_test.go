@@ -73,21 +73,22 @@ func TestFormerHeirTellsWhomOthersServed(t *testing.T) {
 func TestWhichBalancerHangs(t *testing.T) {
 	a := newAuthority(t)
 	server := newAPIServer(t, a, "cp1")
-	cfg := testConfig(a, server).withDefaults()
-	works := startBalancer(t, a, cfg)
+	works := startBalancer(t, a, testConfig(a, server))
 	works.await(Healthy, server)
-	ended := localListener(t)
-	closeAll(ended)
-	hangs := func(address string) bool { return cfg.hangs(t.Context(), netip.MustParseAddrPort(address)) }
-	if hangs(works.front) || hangs(ended.Addr().String()) {
-		t.Error("one hangs that works, or that has ended")
+	silent := func(front string, patience time.Duration) bool {
+		return silentFront(t.Context(), netip.MustParseAddrPort(front), patience)
 	}
-	server.kill()
-	if hangs(works.front) {
-		t.Error("one hangs that has no API server")
+	server.freeze()
+	defer server.thaw()
+	if silent(works.front, formerPatience) {
+		t.Error("one hangs whose API servers do")
 	}
-	cfg.Timeout /= 100
-	if !hangs(localListener(t).Addr().String()) {
+	stands := localListener(t)
+	if !silent(stands.Addr().String(), formerPatience/100) {
 		t.Error("one does not hang whose kernel alone answers")
+	}
+	closeAll(stands)
+	if silent(stands.Addr().String(), formerPatience) {
+		t.Error("one hangs that has ended")
 	}
 }

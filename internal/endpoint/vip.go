@@ -49,8 +49,6 @@ type keeper struct {
 	unpassed atomic.Bool
 	// shun has new clients led to other machines than that one; nil but in a whole balancer. It must not block.
 	shun func(machine netip.Addr)
-	// hangs is Config.hangs; nil but in a whole balancer.
-	hangs func(ctx context.Context, balancer netip.AddrPort) bool
 	// repeaters speak for the router while this process, through which all clients go, gets no processor.
 	repeaters vrrp.Repeaters
 
