@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"net/netip"
 	"os"
 	"path/filepath"
@@ -18,7 +17,6 @@ import (
 	"kuorum/internal/host"
 	"kuorum/internal/membership"
 	"kuorum/internal/podnet"
-	"kuorum/internal/supervise"
 )
 
 // lookEvery is how often a machine that is no node looks whether it has become
@@ -74,7 +72,11 @@ func Run(ctx context.Context, options Options) error {
 	var present atomic.Pointer[Agent]
 	pinging, done := context.WithCancel(context.WithoutCancel(ctx)) // components may be stopping after that
 	defer done()
-	go ping(pinging, options.Pinger, &present, options.Log)
+	go options.Pinger.Run(pinging, options.Log, func() {
+		if a := present.Load(); a != nil {
+			a.supervisor.States() // for its lock, without which no component is started again
+		}
+	})
 	for ctx.Err() == nil {
 		disk, err := awaitNode(ctx, options)
 		if err != nil {
@@ -112,18 +114,6 @@ func Run(ctx context.Context, options Options) error {
 		}
 	}
 	return nil
-}
-
-// ping goes on while the supervisor's lock can be had, without which no component is started again.
-func ping(ctx context.Context, p supervise.Pinger, present *atomic.Pointer[Agent], log *slog.Logger) {
-	err := p.Run(ctx, func() {
-		if a := present.Load(); a != nil {
-			a.supervisor.States()
-		}
-	})
-	if err != nil {
-		log.ErrorContext(ctx, "this agent cannot show that it does not hang", "error", err)
-	}
 }
 
 // writeOutdated writes the files of what runs on as it was started until the node's turn. All others have the

@@ -24,7 +24,7 @@ const (
 )
 
 const (
-	// watchdogTimeout is the silence that a Watchdog takes for a hang.
+	// watchdogTimeout is the least silence that a Watchdog takes for a hang.
 	watchdogTimeout = 5 * livenessTimeout
 	// pingsPerTimeout is twice what systemd asks for: a late ping must not be the last.
 	pingsPerTimeout = 4
@@ -82,7 +82,7 @@ func (w *Watchdog) Env() []string {
 	}
 }
 
-// Watch blocks until ctx is done, or until p has sent no ping for 40 to 60 s: it ends p then, by the rules of
+// Watch blocks until ctx is done, or until p has sent no ping for 50 to 60 s: it ends p then, by the rules of
 // Process.HangsAfter. One that never pings is left alone. Only one process may be watched at a time.
 func (w *Watchdog) Watch(ctx context.Context, p *os.Process, log *slog.Logger) {
 	if !w.awaitHang(ctx, p.Pid) {
@@ -128,22 +128,23 @@ func NewPinger(env func(string) string) Pinger {
 }
 
 // Run pings at once, and then whenever one is due and check has returned: that is to block while the process cannot do
-// its work. It returns nil when ctx is done or there is no watchdog, and an error when that cannot be reached.
-func (p Pinger) Run(ctx context.Context, check func()) error {
+// its work. It returns when ctx is done, or at once where no watchdog can be reached. What fails is logged.
+func (p Pinger) Run(ctx context.Context, log *slog.Logger, check func()) {
 	if p.socket == "" {
-		return nil
+		return
 	}
 	socket, err := net.DialUnix("unixgram", nil, &net.UnixAddr{Name: p.socket})
 	if err != nil {
-		return fmt.Errorf("cannot reach the watchdog: %w", err)
+		log.ErrorContext(ctx, "the watchdog cannot be reached", "error", err)
+		return
 	}
 	defer func() { _ = socket.Close() }()
 	for {
 		if _, err := socket.Write([]byte(pingMessage)); err != nil {
-			return fmt.Errorf("cannot ping the watchdog: %w", err)
+			log.WarnContext(ctx, "a ping has not reached the watchdog", "error", err)
 		}
 		if !pause.For(ctx, p.every) {
-			return nil
+			return
 		}
 		check()
 	}

@@ -2,10 +2,12 @@ package supervise
 
 import (
 	"context"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"strconv"
 	"strings"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -85,10 +87,9 @@ func TestPingsWaitForTheCheck(t *testing.T) {
 	defer func() { _ = w.Close() }()
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
-	check, ended := make(chan struct{}), make(chan error, 1)
-	go func() {
-		ended <- NewPinger(environment(append(w.Env(), "WATCHDOG_USEC=4")...)).Run(ctx, func() { <-check })
-	}()
+	check, pinger := make(chan struct{}), NewPinger(environment(append(w.Env(), "WATCHDOG_USEC=4")...))
+	var pinging sync.WaitGroup
+	pinging.Go(func() { pinger.Run(ctx, slog.New(slog.DiscardHandler), func() { <-check }) })
 	for range 3 {
 		if err := w.awaitPing(ctx); err != nil {
 			t.Fatal(err)
@@ -105,7 +106,5 @@ func TestPingsWaitForTheCheck(t *testing.T) {
 	}
 	cancel()
 	close(check)
-	if err := <-ended; err != nil {
-		t.Error(err)
-	}
+	pinging.Wait()
 }
