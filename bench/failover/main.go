@@ -67,6 +67,11 @@ func run(ctx context.Context, args []string) error {
 	if err != nil {
 		return err
 	}
+	if slices.ContainsFunc(chosen, func(s system) bool { return s.peer != nil }) {
+		if err := findPeerPrograms(); err != nil {
+			return err
+		}
+	}
 	faults, err := choose(*faultNames, allFaults())
 	if err != nil {
 		return err

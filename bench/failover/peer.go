@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -149,6 +150,16 @@ vrrp_instance VI_1 {
 const checkScript = `#!/bin/sh
 curl -sfk --max-time 2 https://localhost:8443/healthz -o /dev/null
 `
+
+// findPeerPrograms is for before the first round: a peer's may come many minutes later.
+func findPeerPrograms() error {
+	for _, name := range []string{"haproxy", "keepalived"} {
+		if _, err := exec.LookPath(name); err != nil {
+			return fmt.Errorf("the peers cannot run: %w; install it: go run ./cmd/mkbundle needs tests", err)
+		}
+	}
+	return nil
+}
 
 // start runs both programs on machines; they end with those.
 func (p *peer) start(ctx context.Context, s system, machines ...string) error {
