@@ -72,11 +72,7 @@ func Run(ctx context.Context, options Options) error {
 	var present atomic.Pointer[Agent]
 	pinging, done := context.WithCancel(context.WithoutCancel(ctx)) // components may be stopping after that
 	defer done()
-	go options.Pinger.Run(pinging, options.Log, func() {
-		if a := present.Load(); a != nil {
-			a.supervisor.States() // for its lock, without which no component is started again
-		}
-	})
+	go options.Pinger.Run(pinging, options.Log, func() { present.Load().awaitSupervisor() })
 	for ctx.Err() == nil {
 		disk, err := awaitNode(ctx, options)
 		if err != nil {
@@ -114,6 +110,13 @@ func Run(ctx context.Context, options Options) error {
 		}
 	}
 	return nil
+}
+
+// awaitSupervisor blocks while that is locked, and so starts no component again. a may be nil.
+func (a *Agent) awaitSupervisor() {
+	if a != nil {
+		a.supervisor.States()
+	}
 }
 
 // writeOutdated writes the files of what runs on as it was started until the node's turn. All others have the
