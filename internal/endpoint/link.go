@@ -29,21 +29,36 @@ const (
 // the first of them in a row is logged.
 func (b *Balancer) forward(ctx context.Context, fronts []net.Listener) error {
 	var stuck atomic.Bool
-	lead := func(client *relay.Conn) {
-		b.pool.find(dialFor(client), func(l *link, err error) {
-			if err == nil {
-				stuck.Store(false)
-				relay.Join(client, l.wire.(*relay.Conn), l)
-				return
-			}
-			closeAll(client)
-			if ctx.Err() == nil && !stuck.Swap(true) {
-				go b.log.WarnContext(ctx, "cannot connect a client", "error", err) // no client must wait for a disk
-			}
-		})
+	note := func(err error) {
+		if !stuck.Swap(err != nil) && err != nil && ctx.Err() == nil {
+			go b.log.WarnContext(ctx, "cannot connect a client", "error", err) // no client must wait for a disk
+		}
 	}
 	return relay.Serve(ctx, fronts, relay.Config{
-		Arrive: b.keeper.receive, Lead: lead, Mute: muteFor, LastWords: lastWords, KeepAlive: patience, Refuse: b.refuse, Log: b.log,
+		Arrive: b.keeper.receive, Lead: func(client *relay.Conn) { b.pool.lead(client, time.Now(), nil, note) },
+		Mute: muteFor, LastWords: lastWords, KeepAlive: patience, Refuse: b.refuse, Log: b.log,
+	})
+}
+
+// lead joins a client that began to speak then with a backend that has not failed it, or closes it; note hears which, and why. If that
+// backend ends before it has said anything the client has sent no more than its hello of TLS, and gets another for as long as it would wait.
+// Only the first search is noted: anybody can send what all backends hang up on.
+func (p *pool) lead(client *relay.Conn, began time.Time, failed []*member, note func(error)) {
+	p.find(dialFor(client), failed, func(l *link, err error) {
+		if len(failed) == 0 {
+			note(err)
+		}
+		if err != nil {
+			closeAll(client)
+			return
+		}
+		relay.Join(client, l.wire.(*relay.Conn), l, func() {
+			if time.Since(began) >= muteFor {
+				closeAll(client)
+				return
+			}
+			p.lead(client, began, append(failed, l.backend), note)
+		})
 	})
 }
 
@@ -70,12 +85,12 @@ type link struct {
 	talk
 	once    sync.Once
 	release func()
-	latest  *atomic.Pointer[link] // its backend's
-	hearing parting.Hearing       // under the pool's mutex
+	backend *member
+	hearing parting.Hearing // under the pool's mutex
 }
 
 func (l *link) Asks() (hold <-chan struct{}) {
-	l.latest.Store(l)
+	l.backend.latest.Store(l)
 	return l.talk.Asks()
 }
 

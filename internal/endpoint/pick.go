@@ -101,12 +101,15 @@ func (c Candidate) distance(local string) int {
 	return 1
 }
 
-// find looks for a backend for one client, and does not block. It tries every backend at most once,
+// find looks for a backend for one client, and does not block. It tries every backend at most once, but for those that have failed that client,
 // best first, within dialBudget. The next is tried also when one has
 // not accepted within slowDial; the first that does is taken (as RFC 8305 has it
 // for the addresses of one host). done is called once; with a link, by who has called the dialer's own.
-func (p *pool) find(dial dialer, done func(*link, error)) {
-	s := &search{pool: p, dial: dial, done: done, over: make(chan struct{})}
+func (p *pool) find(dial dialer, failed []*member, done func(*link, error)) {
+	s := &search{pool: p, dial: dial, done: done, over: make(chan struct{}), tried: slices.Clone(failed)}
+	for _, m := range failed {
+		s.fail(m, errors.New("ended without an answer"))
+	}
 	s.try()
 }
 
@@ -243,7 +246,7 @@ func (p *pool) settle(standing context.Context, m *member, w wire, err error) (*
 		}
 		return nil, err
 	}
-	l := &link{wire: w, began: time.Now(), gate: &p.gate, latest: &m.latest}
+	l := &link{wire: w, began: time.Now(), gate: &p.gate, backend: m}
 	l.release = func() { p.release(m, l) }
 	m.links[l] = struct{}{}
 	return l, nil

@@ -39,7 +39,7 @@ func (p *pool) connect(ctx context.Context, by network) (l *link, err error) {
 		attempt, abort := context.WithCancelCause(ctx)
 		go func() { done(by(attempt, address)) }()
 		return abort
-	}, func(got *link, failure error) {
+	}, nil, func(got *link, failure error) {
 		l, err = got, failure
 		close(found)
 	})

@@ -22,6 +22,7 @@ type Conn struct {
 	readable bool   // there may be something to read
 	ending   bool   // its end may wait behind that, and the poller will not tell again
 	broken   bool
+	hello    []byte // all that a client has sent, while another server could get it
 
 	mu     sync.Mutex
 	fd     int      // negative once it is closed: the number may be another socket's then
@@ -59,7 +60,7 @@ func (c *Conn) Dial(address netip.AddrPort, done func(*Conn, error)) (abort func
 	return abort
 }
 
-// Close ends the connection, and the one that it is joined with. It may be called again, and never fails.
+// Close ends the connection, and the one that it is joined with as Join says. It may be called again, and never fails.
 func (c *Conn) Close() error {
 	c.close()
 	return nil
@@ -133,6 +134,11 @@ func (c *Conn) note(e events) {
 // again asks for another turn, after those who wait for theirs. It comes when c can be read or written.
 func (c *Conn) again() {
 	_ = c.control(func(fd int) error { return c.loop.poller.again(fd, c.id) }) // it is closed
+}
+
+// spent tells that nothing more will be read from c.
+func (c *Conn) spent() bool {
+	return c.ending && !c.hasBytes() || c.Control(func(uintptr) {}) != nil
 }
 
 // hasBytes leaves them unread.

@@ -116,7 +116,7 @@ func (c *Conn) awaitWord() {
 	c.ready = func() {
 		switch {
 		case !c.readable:
-		case c.ending && !c.hasBytes():
+		case c.spent():
 			c.close()
 		default:
 			mute.Stop()

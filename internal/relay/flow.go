@@ -6,7 +6,6 @@ import (
 	"io"
 	"sync/atomic"
 	"syscall"
-	"time"
 )
 
 const (
@@ -19,63 +18,12 @@ const (
 	movesInTurn = 4
 )
 
-// Tap hears when a client and its server say something, and never what.
-type Tap interface {
-	// Asks tells that bytes of the client have come. They are held back until hold is closed, which must be soon, unless it is nil.
-	Asks() (hold <-chan struct{})
-	// Asked tells that some of them have been passed on.
-	Asked()
-	// Answered tells that bytes of the server have come or have been passed on, and how many wait for the client to read.
-	Answered(waiting int)
-	// Closer is called once, from any goroutine, when the server's connection has been closed.
-	io.Closer
-}
-
-// Join passes bytes both ways until both directions have ended, or either connection breaks or is closed; then both are
-// closed. The end of one direction is passed on as such (half-close). It must be called by the done of the
-// client.Dial that has made server.
-func Join(client, server *Conn, tap Tap) {
-	client.atClose(server.close)
-	server.atClose(client.close)
-	server.atClose(func() { _ = tap.Close() })
-	p := &pair{
-		up:   flow{from: client, to: server, tap: tap, asks: true},
-		down: flow{from: server, to: client, tap: tap},
-	}
-	client.ready, server.ready = p.turn, p.turn
-	p.turn()
-	_ = server.KeepAlive(server.loop.KeepAlive) // now, while the server works; it fails if that has gone
-}
-
-// pair is a client and its server.
-type pair struct {
-	up, down flow
-	last     *time.Timer // runs once the server has gone, see Config.LastWords
-}
-
-func (p *pair) turn() {
-	client, server, answers := p.up.from, p.down.from, p.down.moves
-	if p.down.turn(&p.up) != nil || p.up.turn(&p.down) != nil {
-		client.close()
-		return
-	}
-	if answers == 0 && p.down.moves > 0 {
-		client.answered()
-	}
-	switch {
-	case !p.down.ended && !server.broken: // a break is known also behind bytes that the client does not take
-	case p.last == nil:
-		p.last = client.closeAfter(client.loop.LastWords)
-	case p.down.moves > answers:
-		p.last.Reset(client.loop.LastWords)
-	}
-}
-
 // flow is one direction of a pair.
 type flow struct {
 	from, to *Conn
 	tap      Tap
 	asks     bool // from is the client
+	keeps    bool // what is read is added to its hello
 
 	waiting   []byte      // read and not passed on; nothing more is read meanwhile
 	held      atomic.Bool // and must not be yet
@@ -166,16 +114,25 @@ func (f *flow) copy() error {
 	}
 	// Who gets less than there is room for has got all, and need not ask again (epoll(7), question 9).
 	f.from.readable = n == len(buffer) || f.from.ending
-	if !f.asks { // else the kernel would move bytes past a hold
-		f.streaming = n == len(buffer)
-	} else if hold := f.tap.Asks(); hold != nil {
-		f.waiting = bytes.Clone(buffer[:n])
-		f.held.Store(true)
-		go f.release(hold)
-		return nil
+	f.streaming = n == len(buffer) && !f.asks // the kernel would move a client's bytes past a hold
+	if f.keeps {
+		f.from.hello = append(f.from.hello, buffer[:n]...)
 	}
-	sent, err := f.send(buffer[:n])
-	f.waiting = bytes.Clone(buffer[sent:n])
+	return f.pass(buffer[:n])
+}
+
+// pass sends data, or has a copy wait. Nothing else may be waiting.
+func (f *flow) pass(data []byte) error {
+	if f.asks {
+		if hold := f.tap.Asks(); hold != nil {
+			f.waiting = bytes.Clone(data)
+			f.held.Store(true)
+			go f.release(hold)
+			return nil
+		}
+	}
+	sent, err := f.send(data)
+	f.waiting = bytes.Clone(data[sent:])
 	f.moved()
 	return err
 }

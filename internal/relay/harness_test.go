@@ -60,7 +60,7 @@ func startAt(tb testing.TB, ln net.Listener, server string, changes ...func(*Con
 					return
 				}
 				r.joined.Add(1)
-				Join(client, server, r)
+				Join(client, server, r, client.close)
 			})
 		},
 	}

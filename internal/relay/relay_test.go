@@ -106,7 +106,7 @@ func TestOptions(t *testing.T) {
 	r := startAt(t, ln, server, func(cfg *Config) {
 		cfg.Lead = func(client *Conn) {
 			client.Dial(netip.MustParseAddrPort(server), func(server *Conn, _ error) {
-				Join(client, server, &rig{})
+				Join(client, server, &rig{}, client.close)
 				both <- client
 				both <- server
 			})

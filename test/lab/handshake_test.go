@@ -10,7 +10,9 @@ import (
 	"io"
 	"net/http"
 	"slices"
+	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -36,6 +38,66 @@ func TestHandshakesMeetAStop(t *testing.T) {
 	t.Logf("a client was told that it is shutting down for %v", longest)
 	if longest > 2*time.Second {
 		t.Error("its balancer should have sent it elsewhere within 2 s")
+	}
+}
+
+// TestHandshakesOutliveAnAPIServer: the kernel takes connections for one that is frozen, and for one that is being
+// killed. Their clients notice nothing: the balancer shows their hello to another.
+func TestHandshakesOutliveAnAPIServer(t *testing.T) {
+	l := threeServers(t)
+	network := podNetwork(fmt.Sprintf("/proc/%d/ns/net", l.machine(t, "cp1").PID))
+	for victim, fault := range map[string]string{"cp2": "pause", "cp3": "kill"} {
+		t.Run(fault, func(t *testing.T) {
+			l.awaitReady(t)
+			t.Cleanup(func() {
+				l.run(t, "fault", "heal", "--all")
+				l.awaitReady(t)
+			})
+			// Connections stay, so it gets its share from now on. A test before this one may have had it passed over, or given it more.
+			eventually(t, 2*time.Minute, func() error {
+				if text, err := whoAnswers(t.Context(), l.clientIn(t, network).RESTClient()); !strings.Contains(text, addressOf(victim)+":") {
+					return errors.Join(fmt.Errorf("no client was led to %s", victim), err)
+				}
+				return nil
+			})
+			end := keepShakingHands(t, l.configIn(t, network, addressOf("cp1")+":6443"))
+			defer end()
+			l.run(t, "fault", fault, victim+"/kube-apiserver")
+		})
+	}
+}
+
+// keepShakingHands begins a TLS handshake every 10 ms, and twenty more once end is called. That waits for them; each must succeed.
+func keepShakingHands(t *testing.T, config *rest.Config) (end func()) {
+	t.Helper()
+	config.ServerName = "kubernetes"
+	secure, err := rest.TLSConfigFor(config)
+	if err != nil {
+		t.Fatal(err)
+	}
+	shake := func() {
+		ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+		defer cancel()
+		conn, err := config.Dial(ctx, "tcp", strings.TrimPrefix(config.Host, "https://"))
+		if err == nil {
+			err = tls.Client(conn, secure).HandshakeContext(ctx)
+		}
+		if err != nil {
+			t.Error("a handshake has failed:", err)
+		}
+	}
+	var all sync.WaitGroup
+	var ending atomic.Bool
+	all.Go(func() {
+		for more := 20; more > 0 && pause.For(t.Context(), 10*time.Millisecond); all.Go(shake) {
+			if ending.Load() {
+				more--
+			}
+		}
+	})
+	return func() {
+		ending.Store(true)
+		all.Wait()
 	}
 }
 
