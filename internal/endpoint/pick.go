@@ -101,7 +101,7 @@ func (c Candidate) distance(local string) int {
 	return 1
 }
 
-// find looks for a backend for one client, and does not block. It tries every backend at most once, but for those that have failed that client,
+// find looks for a backend for one client, and does not block. It tries every backend that has not failed that client at most once,
 // best first, within dialBudget. The next is tried also when one has
 // not accepted within slowDial; the first that does is taken (as RFC 8305 has it
 // for the addresses of one host). done is called once; with a link, by who has called the dialer's own.
