@@ -47,16 +47,16 @@ func readAll(root string) (map[string][]byte, error) {
 // below dir.
 func Files(dir string) (map[string][]byte, error) {
 	files := map[string][]byte{}
-	err := walk(dir, func(name string, data []byte) { files[name] = data })
+	err := walk(dir, []string{".crt", ".key", ".pub", ".pem", ".conf"}, func(name string, data []byte) { files[name] = data })
 	if err != nil {
 		return nil, fmt.Errorf("cannot read the node's certificates: %w", err)
 	}
 	return files, nil
 }
 
-func walk(dir string, see func(name string, data []byte)) error {
+func walk(dir string, extensions []string, see func(name string, data []byte)) error {
 	return walkLinked(dir, func(path string, entry fs.DirEntry, err error) error {
-		if err != nil || entry.IsDir() || !slices.Contains([]string{".crt", ".key", ".pub", ".pem", ".conf"}, filepath.Ext(path)) {
+		if err != nil || entry.IsDir() || !slices.Contains(extensions, filepath.Ext(path)) {
 			return err
 		}
 		data, err := os.ReadFile(path)
@@ -76,40 +76,6 @@ func walkLinked(dir string, visit fs.WalkDirFunc) error {
 		}
 		return visit(path, entry, err)
 	})
-}
-
-// Certificates lists those below dir, inside kubeconfigs too, by path, an
-// authority's file with all that it holds in its order. What cannot be read is
-// left out: the component that uses it tells.
-func Certificates(dir string) []cluster.CertificateStatus {
-	var list []cluster.CertificateStatus
-	_ = walk(dir, func(name string, data []byte) { // what can be read is
-		read := reader(name)
-		if read == nil {
-			return
-		}
-		found, err := read(data)
-		if err != nil {
-			return
-		}
-		for _, c := range found {
-			list = append(list, cluster.CertificateStatus{
-				File: name, From: c.From.UTC(), Until: c.Until.UTC(), Renew: c.Renew.UTC(), By: c.By, Key: c.Key,
-			})
-		}
-	})
-	slices.SortStableFunc(list, func(a, b cluster.CertificateStatus) int { return strings.Compare(a.File, b.File) })
-	return list
-}
-
-func reader(name string) func([]byte) ([]pki.Certificate, error) {
-	switch filepath.Ext(name) {
-	case ".crt", ".pem":
-		return pki.Certificates
-	case ".conf":
-		return pki.KubeconfigCertificates
-	}
-	return nil
 }
 
 // tokenKeys is the file of the public keys by which tokens of service accounts count,

@@ -2,7 +2,6 @@ package keyring
 
 import (
 	"errors"
-	"fmt"
 	"io/fs"
 	"maps"
 	"os"
@@ -363,37 +362,5 @@ func TestFinishTrustsNothing(t *testing.T) {
 		if _, err := Finish(dir); err == nil {
 			t.Errorf("%q is completed", text)
 		}
-	}
-}
-
-// TestCertificates lists a node's, and the authorities of a bundle in order.
-func TestCertificates(t *testing.T) {
-	t.Parallel()
-	w := newWorld(t)
-	w.begin(t, "cp1")
-	must(t, host.WriteFile(w.dir("cp1")+"/pki/junk.crt", []byte("x"), 0o644))
-	w.move(t, PhaseTrust, w.node("cp1"))
-	trust := Trust(w.dir("cp1"))["ca.crt"]
-	var got []string
-	files := map[string]bool{}
-	for _, c := range Certificates(w.dir("cp1")) {
-		files[c.File] = true
-		if c.File == "pki/ca.crt" {
-			got = append(got, c.Key)
-		}
-		if c.File == "pki/apiserver.crt" && (c.By != "kubernetes" || c.Key != trust[0] || !c.Renew.After(c.From) || !c.Until.After(c.Renew)) {
-			t.Errorf("the API server's: %+v", c)
-		}
-	}
-	if len(trust) != 2 || !slices.Equal(got, trust) {
-		t.Errorf("the authorities are %q, listed are %q", trust, got)
-	}
-	for _, name := range []string{"next/ca.crt", "admin.conf", "pki/clients/kubelet.pem"} {
-		if !files[name] {
-			t.Errorf("%s is not listed", name)
-		}
-	}
-	if files["pki/junk.crt"] || files["kubelet.conf"] {
-		t.Error(fmt.Sprint("listed are ", files))
 	}
 }

@@ -67,6 +67,7 @@ type Agent struct {
 	noIPv6     atomic.Bool         // at the last look
 	detour     string              // the rules that were loaded last
 	book       *history.Book       // who leads, as seen from here
+	certs      keyring.Lister      // for its status
 	vip        *loadbalancer.Watch // on balancers
 	loaded     map[string]string   // digests of what components read when they are told to, by their names
 	refused    bool                // some did not take their files as the agent began

@@ -47,7 +47,7 @@ func (a *Agent) Status(ctx context.Context) cluster.NodeStatus {
 	s := cluster.NodeStatus{
 		Name: a.machine.Node.Name, Role: a.machine.Node.Role, Version: a.options.Version,
 		Started: a.started.UTC(), Ready: true, Config: a.spec.Load().Digest(), Rebuilding: membership.Rejoins(a.etc), PodsAway: a.podsAway.Load() > 0,
-		Disk: diskStatus(component.DataDirs()...), Certificates: keyring.Certificates(component.EtcDir), TokenKeys: keyring.TokenKeys(component.EtcDir),
+		Disk: diskStatus(component.DataDirs()...), Certificates: a.certs.Certificates(component.EtcDir), TokenKeys: keyring.TokenKeys(component.EtcDir),
 	}
 	select {
 	case <-a.options.Stop:
