@@ -37,7 +37,9 @@ func httpReady(url string) func(context.Context) error {
 }
 
 // httpsReady is httpReady over TLS, the server's certificate checked against
-// the authority in the file ca.
+// the authority in the file ca. It shows no credentials and hears no secret, so it
+// agrees on keys by the curve of our certificates: with ML-KEM and the spare share
+// of P-384 that Go 1.27 sends, a handshake costs both ends together about twice as much.
 func httpsReady(url, ca string) func(context.Context) error {
 	return func(ctx context.Context) error {
 		pem, err := os.ReadFile(ca)
@@ -50,7 +52,7 @@ func httpsReady(url, ca string) func(context.Context) error {
 		}
 		return httpProbe(url, &http.Transport{
 			DisableKeepAlives: true,
-			TLSClientConfig:   &tls.Config{RootCAs: pool, MinVersion: tls.VersionTLS12},
+			TLSClientConfig:   &tls.Config{RootCAs: pool, MinVersion: tls.VersionTLS12, CurvePreferences: []tls.CurveID{tls.CurveP256}},
 		})(ctx)
 	}
 }
