@@ -69,12 +69,17 @@ func (a *app) status(ctx context.Context, o statusOptions) error {
 	if o.watch {
 		return a.watchStatus(ctx, t, o)
 	}
-	s, err := askStatus(ctx, t)
+	return a.statusOnce(ctx, t, o)
+}
+
+func (a *app) statusOnce(ctx context.Context, t target, o statusOptions) error {
+	ask := askStatus
+	if o.wait {
+		ask = func(ctx context.Context, t target) (cluster.Status, error) { return waitHealthy(ctx, t, o.timeout) }
+	}
+	s, err := ask(ctx, t)
 	if ctx.Err() != nil { // who was not heard to the end would count as silent
 		return context.Cause(ctx)
-	}
-	if o.wait {
-		s, err = waitHealthy(ctx, t, o.timeout)
 	}
 	if err != nil && s.Quorum.Voters == 0 {
 		return err // nothing to show

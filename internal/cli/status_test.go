@@ -42,6 +42,22 @@ func TestLookThatWasCutShort(t *testing.T) {
 	}
 }
 
+// TestWaitLooksWithinItsTime: a look takes 1.5 s while a machine is cut off, and none may come before the timeout runs.
+func TestWaitLooksWithinItsTime(t *testing.T) {
+	a, _, _ := testApp(t, nil)
+	w, _ := timersWork(t, func([]cluster.NodeReport) {})
+	whole := w.target.reports
+	w.target.reports = func(ctx context.Context) ([]cluster.NodeReport, error) {
+		if _, limited := ctx.Deadline(); !limited {
+			t.Error("it looks without a limit")
+		}
+		return whole(ctx)
+	}
+	if err := a.statusOnce(t.Context(), w.target, statusOptions{output: "table", wait: true, timeout: time.Minute}); err != nil {
+		t.Error(err)
+	}
+}
+
 // TestWatchOfAProgram: who reads JSON gets nothing else.
 func TestWatchOfAProgram(t *testing.T) {
 	a, out, talk := testApp(t, nil)
