@@ -85,6 +85,9 @@ func newProber(kubeconfig, server string, every pace) (*prober, error) {
 	if err != nil {
 		return nil, err
 	}
+	// What an API server chooses anyway. The spare share of P-384 that Go 1.27 sends by default is of no use to it,
+	// and 200 of them a second would take about a tenth of a processor from the lab.
+	secured.CurvePreferences = []tls.CurveID{tls.X25519MLKEM768}
 	return &prober{
 		server: server, tls: secured, every: every,
 		ok: map[string][]time.Duration{}, bad: map[string]map[string]int{},
