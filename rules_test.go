@@ -26,7 +26,7 @@ var layers = []string{
 	"cluster cri host nftable pause relay spool step testnet yamljson",
 	"pki supervise bundle agent advise ballast datadir ejection ledger lull outage parting peerport priority registry vrrp tickle handover attachment loadbalancer netpolicy sizing survival",
 	"component doctor drawing endpoint etcd fault history keyring kubeapi kubeconfig lesson review",
-	"addresspool apiservice design export labpki lease membership podnet relocation shutdown vip zones",
+	"addresspool apiservice condition design export labpki lease membership podnet relocation shutdown vip zones",
 	"node lab report",
 	"cli",
 }

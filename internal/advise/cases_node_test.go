@@ -45,6 +45,48 @@ func diskScenes() []scene {
 	}
 }
 
+func conditionScenes() []scene {
+	// has gives w1 a condition since so long, and then makes further changes.
+	has := func(kind string, since time.Duration, more ...func(*world)) func(*world) {
+		return func(w *world) {
+			w.node("w1").Conditions = []cluster.NodeCondition{{Type: kind, Message: "its kubelet says why", Since: noon().Add(-since)}}
+			for _, change := range more {
+				change(w)
+			}
+		}
+	}
+	notReady := func(more func(*world)) func(*world) { return has(cluster.NodeReady, time.Hour, more) }
+	all := []scene{
+		{name: "a Node that is not Ready", change: has(cluster.NodeReady, settling), state: cluster.StateDegraded, want: []string{"warning node-not-ready w1"}},
+		{name: "a Node that may be Ready soon", change: has(cluster.NodeReady, settling-time.Second), state: cluster.StateHealthy},
+		{name: "a Node whose programs have just started", change: notReady(func(w *world) {
+			w.node("w1").Components[0].Since = noon().Add(-time.Second)
+		}), state: cluster.StateHealthy},
+		{name: "a Node without a pod network", change: notReady(func(w *world) {
+			w.spec.Spec.Network.Backend = "none"
+		}), state: cluster.StateDegraded, want: []string{"warning node-not-ready w1"}},
+		{name: "a Node without its kubelet", change: notReady(func(w *world) {
+			w.phase("w1", phaseBackoff, kubelet)
+		}), state: cluster.StateDegraded, want: []string{"critical component-crash-loop w1"}},
+		{name: "a Node that stops", change: notReady(func(w *world) {
+			w.node("w1").PodsAway = true
+		}), state: cluster.StateDegraded, want: []string{"warning node-stopping w1"}},
+		{name: "a Node that nobody can write", change: notReady(func(w *world) {
+			w.lose("cp1", "cp2")
+			w.follow("", 6, "cp3")
+		}), state: cluster.StateNoQuorum, want: []string{"critical no-quorum", "critical node-unreachable cp1", "critical node-unreachable cp2"}},
+		{name: "a Node short of memory", change: has(cluster.NodeMemoryPressure, 0), state: cluster.StateDegraded, want: []string{"warning node-pressure w1"}},
+		{name: "a Node whose disk was full", change: has(cluster.NodeDiskPressure, 0), state: cluster.StateHealthy, want: []string{"info node-pressure w1"}},
+		{name: "a Node whose disk is full", change: has(cluster.NodeDiskPressure, 0, func(w *world) {
+			w.node("w1").Disk.FreeBytes = mib
+		}), state: cluster.StateDegraded, want: []string{"critical disk-full w1"}},
+	}
+	for i := range all {
+		all[i].workers = 1
+	}
+	return all
+}
+
 func clockScenes() []scene {
 	offsets := func(list ...time.Duration) func(*world) {
 		return func(w *world) {

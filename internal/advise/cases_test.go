@@ -26,6 +26,7 @@ func scenes() []scene {
 	}
 	for _, list := range [][]scene{
 		lossScenes(), partitionScenes(), memberScenes(), componentScenes(), spaceScenes(), diskScenes(), clockScenes(), lostScenes(), otherScenes(), apartScenes(), externalScenes(), labScenes(),
+		conditionScenes(),
 	} {
 		all = append(all, list...)
 	}

@@ -6,6 +6,8 @@ const (
 	codeNoQuorum            = "no-quorum"
 	codeNodeUnreachable     = "node-unreachable"
 	codeNodeStopping        = "node-stopping"
+	codeNodeNotReady        = "node-not-ready"
+	codeNodePressure        = "node-pressure"
 	codeLabFault            = "lab-fault"
 	codeAddressLost         = "address-lost"
 	codeFamilyMissing       = "family-missing"

@@ -24,6 +24,7 @@ const (
 	haproxy    = "haproxy"
 	containerd = "containerd"
 	kubelet    = "kubelet"
+	flannel    = "flannel"
 	// writes to etcd are no component, but leaders need them as if they were:
 	// one that cannot renew its lease ends.
 	writes = "writes"
@@ -39,7 +40,7 @@ func needs(name string) []string {
 		return []string{apiserver, endpoint, writes}
 	case kubelet:
 		return []string{containerd, endpoint}
-	case "flannel", "kube-proxy", "coredns":
+	case flannel, "kube-proxy", "coredns":
 		return []string{endpoint, kubelet}
 	}
 	return nil
@@ -249,4 +250,59 @@ func componentOf(s cluster.NodeStatus, name string) cluster.ComponentStatus {
 		}
 	}
 	return cluster.ComponentStatus{}
+}
+
+// settling is what a Node gets to become Ready after its programs have. A kubelet looks every 10 s whether it has something to tell.
+const settling = 30 * time.Second
+
+// conditions is what Kubernetes holds against nodes, where no other finding is the reason.
+func (v *view) conditions() []cluster.Finding {
+	if !v.writable() { // no kubelet can take anything back
+		return nil
+	}
+	var all []cluster.Finding
+	for _, r := range v.answering() {
+		for _, c := range r.Status.Conditions {
+			if c.Type == cluster.NodeReady {
+				all = append(all, v.notReady(r, c)...)
+				continue
+			}
+			all = append(all, pressure(r, c)...)
+		}
+	}
+	return all
+}
+
+func (v *view) notReady(r cluster.NodeReport, c cluster.NodeCondition) []cluster.Finding {
+	recent := func(since time.Time) bool { return r.Status.Time.Sub(since) < settling }
+	unsettled := func(p cluster.ComponentStatus) bool {
+		return slices.Contains([]string{kubelet, containerd, endpoint, flannel}, p.Name) && (p.Phase != phaseReady || recent(p.Since))
+	}
+	if r.Status.PodsAway || recent(c.Since) || slices.ContainsFunc(r.Status.Components, unsettled) {
+		return nil
+	}
+	f := cluster.Finding{
+		Code: codeNodeNotReady, Severity: cluster.SeverityWarning, Node: r.Name,
+		What: r.Name + " is not Ready in Kubernetes, and gets no pods", Why: c.Message, Do: "kuorum logs " + r.Name + " kubelet",
+	}
+	if !v.spec.ConnectsPods() {
+		f.Do = "Install your pod network, or mend it: spec.network.backend is none. If that works: " + f.Do
+	}
+	return []cluster.Finding{f}
+}
+
+func pressure(r cluster.NodeReport, c cluster.NodeCondition) []cluster.Finding {
+	f := cluster.Finding{
+		Code: codeNodePressure, Severity: cluster.SeverityWarning, Node: r.Name,
+		What: fmt.Sprintf("%s has %s: it may evict pods, and turns new ones away", r.Name, c.Type), Why: c.Message,
+		Do: "kuorum kubectl describe node " + r.Name,
+	}
+	if c.Type == cluster.NodeDiskPressure {
+		if disk, _ := diskSpace(r); disk.Code == codeDiskFull {
+			return nil
+		}
+		// A kubelet says so for five minutes after there is room again.
+		f.Severity, f.Do = cluster.SeverityInfo, "nothing, if its disk was full in the last five minutes; else it lacks inodes: df -i on "+r.Name
+	}
+	return []cluster.Finding{f}
 }

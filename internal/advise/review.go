@@ -115,7 +115,8 @@ func (v *view) findings() []cluster.Finding {
 	all := []cluster.Finding{}
 	for _, look := range []func() []cluster.Finding{
 		v.quorum, v.reserve, v.memberFaults, v.notMembers, v.space, v.alarms,
-		v.unreachable, v.withdrawn, v.labFaults, v.lost, v.withoutIPv6, v.components, v.leaseHolders, v.virtualIP, v.clocks, v.versions, v.policies, v.zones, v.stale, v.foreign, v.endpoints, v.ejected,
+		v.unreachable, v.withdrawn, v.labFaults, v.lost, v.withoutIPv6, v.components, v.conditions, v.leaseHolders, v.virtualIP,
+		v.clocks, v.versions, v.policies, v.zones, v.stale, v.foreign, v.endpoints, v.ejected,
 	} {
 		all = append(all, look()...)
 	}

@@ -8,7 +8,7 @@ import (
 )
 
 // NodeStatus is what a node's agent tells of it. Every value is probed when
-// asked for, never remembered; only FsyncP99 looks back, over a minute.
+// asked for, or watched; FsyncP99 looks back, over a minute.
 type NodeStatus struct {
 	Name         string              `json:"name"`
 	Role         Role                `json:"role"`
@@ -34,6 +34,8 @@ type NodeStatus struct {
 	// Zones is why the node's DNS does not serve what the cluster adds to it as that is now.
 	// Empty: it does.
 	Zones string `json:"zones,omitempty"`
+	// Conditions are those of its Node that are bad, as far as the API tells the node.
+	Conditions []NodeCondition `json:"conditions,omitempty"`
 	// Stale names components that run as an earlier cluster.yaml had them: they
 	// are restarted in the node's turn.
 	Stale []string `json:"stale,omitempty"`
@@ -66,6 +68,21 @@ type ComponentStatus struct {
 	LastExit string    `json:"lastExit,omitempty"`
 	Message  string    `json:"message,omitempty"` // why it is not ready
 }
+
+// NodeCondition is a condition of a Node that keeps pods away: NodeReady is not true, or a pressure is.
+type NodeCondition struct {
+	Type    string    `json:"type"`
+	Message string    `json:"message"` // one line
+	Since   time.Time `json:"since"`   // the agent has seen it without a break, by its own clock
+}
+
+// Types of a NodeCondition, as Kubernetes has them.
+const (
+	NodeReady          = "Ready"
+	NodeMemoryPressure = "MemoryPressure"
+	NodeDiskPressure   = "DiskPressure"
+	NodePIDPressure    = "PIDPressure"
+)
 
 // EtcdStatus is one etcd member as it sees itself and the others. A member
 // without a quorum answers all of it as well: nothing here needs consensus.

@@ -23,6 +23,7 @@ import (
 	"kuorum/internal/ballast"
 	"kuorum/internal/cluster"
 	"kuorum/internal/component"
+	"kuorum/internal/condition"
 	"kuorum/internal/history"
 	"kuorum/internal/host"
 	"kuorum/internal/keyring"
@@ -68,6 +69,7 @@ type Agent struct {
 	detour     string              // the rules that were loaded last
 	book       *history.Book       // who leads, as seen from here
 	certs      keyring.Lister      // for its status
+	conditions condition.Watch     // of its Node
 	vip        *loadbalancer.Watch // on balancers
 	loaded     map[string]string   // digests of what components read when they are told to, by their names
 	refused    bool                // some did not take their files as the agent began
@@ -336,7 +338,7 @@ func (a *Agent) work(group *errgroup.Group, ctx context.Context) { //nolint:revi
 	group.Go(func() error { return a.supervisor.Run(ctx) })
 	if a.machine.Node.Role.RunsPods() {
 		group.Go(func() error { return a.importImages(ctx) })
-		background(group, ctx, func(ctx context.Context) { a.retry(ctx, "keep DNS zones", a.keepZones) }, a.keepTables)
+		background(group, ctx, func(ctx context.Context) { a.retry(ctx, "keep DNS zones", a.keepZones) }, a.keepTables, a.followNode)
 		background(group, ctx, ballast.File{Path: component.BallastFile, Log: a.options.Log}.Run)
 	}
 	if a.machine.Node.Role.RunsPods() && a.machine.Spec.ConnectsPods() {

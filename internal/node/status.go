@@ -8,6 +8,7 @@ import (
 	"maps"
 	"net/http"
 	"net/netip"
+	"path/filepath"
 	"slices"
 	"sync"
 	"syscall"
@@ -22,6 +23,7 @@ import (
 	"kuorum/internal/history"
 	"kuorum/internal/host"
 	"kuorum/internal/keyring"
+	"kuorum/internal/kubeapi"
 	"kuorum/internal/lease"
 	"kuorum/internal/lull"
 	"kuorum/internal/membership"
@@ -57,7 +59,7 @@ func (a *Agent) Status(ctx context.Context) cluster.NodeStatus {
 	if a.place.astray {
 		s.Ready, s.Lost, s.Addresses = false, a.machine.Node.Address, a.place.addresses
 	}
-	s.NoIPv6 = a.noIPv6.Load()
+	s.NoIPv6, s.Conditions = a.noIPv6.Load(), a.conditions.Bad()
 	var all sync.WaitGroup
 	var states []supervise.State
 	all.Go(func() { states = a.supervisor.Probe(ctx) })
@@ -102,6 +104,11 @@ func (a *Agent) Status(ctx context.Context) cluster.NodeStatus {
 	s.Rotating = a.rotating.Load() > 0 // after Certificates: who sees new ones must see this
 	s.Time = time.Now().UTC()          // last: it is compared with when the answer came
 	return s
+}
+
+// followNode asks as the kubelet, which may read its own Node and no other.
+func (a *Agent) followNode(ctx context.Context) {
+	a.conditions.Run(ctx, kubeapi.Lazy{Kubeconfig: filepath.Join(a.etc, "kubelet.conf"), Patience: askAPI}, a.machine.Node.Name)
 }
 
 // tell says of a component that is to be replaced that it is not ready, though

@@ -316,22 +316,18 @@ func TestInotifyLimitIsRaised(t *testing.T) {
 	}
 }
 
-// TestPodNetworkOfSomebodyElse: with the backend none a node waits for the CNI plugin of its owner,
-// and pods run with it. This cluster has no virtual IP either.
+// TestPodNetworkOfSomebodyElse: with the backend none a node waits for the CNI plugin of its owner, the status
+// says so, and pods run with it. This cluster has no virtual IP either.
 func TestPodNetworkOfSomebodyElse(t *testing.T) {
 	besideShared(t)
 	const bare = "apiVersion: kuorum.dev/v1alpha1\nkind: Cluster\nspec: {servers: 1, network: {backend: none}, endpoint: {type: local}}\nmetadata: {name: bare}\n"
 	file := fileOf(t, bare)
 	l := ownLab(t, "bare", "-f", file)
-	eventually(t, time.Minute, func() error {
-		if why := l.kubectl(t, "get", "nodes", "-o", `jsonpath={.items[*].status.conditions[?(@.type=="Ready")].message}`); !strings.Contains(why, "cni") {
-			return fmt.Errorf("the node says %q", why)
-		}
-		return nil
-	})
+	l.awaitFinding(t, "node-not-ready", "cp1", "cni")
 	const plugin = `{"cniVersion":"1.0.0","name":"own","plugins":[{"type":"ptp","ipam":{"type":"host-local","ranges":[[{"subnet":"10.244.77.0/24"}]]}}]}`
 	l.on(t, "cp1", "sh", "-c", "echo '"+plugin+"' >/etc/cni/net.d/10-own.conflist")
 	l.kubectl(t, "wait", "--for=condition=Ready", "node/cp1", "--timeout=60s")
+	l.awaitWell(t, 1)
 	l.run(t, "image", "import", helloArchive(t, "hello:1"))
 	l.kubectl(t, "wait", "--for=create", "serviceaccount/default", "--timeout=60s") // up has run no pod in this lab
 	l.kubectl(t, "run", "guest", "--image=hello:1")

@@ -98,6 +98,7 @@ func (l *lab) podsFillDisk(t *testing.T, machine string) {
 	})
 	sated()
 	l.awaitRoom(t, machine)
+	l.awaitFinding(t, "node-pressure", machine, "disk pressure")
 
 	l.run(t, "fault", "kill", machine+"/kubelet") // it would admit no pod for five minutes
 	volume = l.runHog(t, "boar", machine)

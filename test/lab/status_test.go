@@ -85,6 +85,18 @@ func (l *lab) awaitWell(t *testing.T, voters int, causes ...string) {
 	})
 }
 
+// awaitFinding waits until the status has that of a node, for a reason with these words.
+func (l *lab) awaitFinding(t *testing.T, code, node, why string) {
+	t.Helper()
+	patiently(t, 2*time.Minute, func() error {
+		findings := l.status(t).Findings
+		if !slices.ContainsFunc(findings, func(f finding) bool { return f.Code == code && f.Node == node && strings.Contains(f.Why, why) }) {
+			return fmt.Errorf("the status has %q", findings)
+		}
+		return nil
+	})
+}
+
 // noticed is how long a fault may be unknown to the status on a busy host; mostly it is less than 3 s.
 const noticed = 10 * time.Second
 
