@@ -56,6 +56,10 @@ func conditionScenes() []scene {
 		}
 	}
 	notReady := func(more func(*world)) func(*world) { return has(cluster.NodeReady, time.Hour, more) }
+	missing := func(w *world) {
+		w.node("w1").Conditions[0].Missing = true
+		w.phase("w1", "failing", flannel)
+	}
 	all := []scene{
 		{name: "a Node that is not Ready", change: has(cluster.NodeReady, settling), state: cluster.StateDegraded, want: []string{"warning node-not-ready w1"}},
 		{name: "a Node that may be Ready soon", change: has(cluster.NodeReady, settling-time.Second), state: cluster.StateHealthy},
@@ -68,6 +72,11 @@ func conditionScenes() []scene {
 		{name: "a Node without its kubelet", change: notReady(func(w *world) {
 			w.phase("w1", phaseBackoff, kubelet)
 		}), state: cluster.StateDegraded, want: []string{"critical component-crash-loop w1"}},
+		{name: "a Node without its flanneld", change: notReady(func(w *world) {
+			w.phase("w1", phaseStarting, flannel)
+		}), state: cluster.StateDegraded, want: []string{"warning component-down w1"}},
+		{name: "a Node that was deleted", change: notReady(missing), state: cluster.StateDegraded, want: []string{"warning node-not-ready w1"}},
+		{name: "a Node that is not registered yet", change: has(cluster.NodeReady, 0, missing), state: cluster.StateDegraded, want: []string{"warning component-down w1"}},
 		{name: "a Node that stops", change: notReady(func(w *world) {
 			w.node("w1").PodsAway = true
 		}), state: cluster.StateDegraded, want: []string{"warning node-stopping w1"}},
@@ -76,6 +85,9 @@ func conditionScenes() []scene {
 			w.follow("", 6, "cp3")
 		}), state: cluster.StateNoQuorum, want: []string{"critical no-quorum", "critical node-unreachable cp1", "critical node-unreachable cp2"}},
 		{name: "a Node short of memory", change: has(cluster.NodeMemoryPressure, 0), state: cluster.StateDegraded, want: []string{"warning node-pressure w1"}},
+		{name: "a Node that was short of memory when it last heard", change: has(cluster.NodeMemoryPressure, 0, func(w *world) {
+			w.phase("w1", "failing", endpoint)
+		}), state: cluster.StateDegraded, want: []string{"warning component-down w1"}},
 		{name: "a Node whose disk was full", change: has(cluster.NodeDiskPressure, 0), state: cluster.StateHealthy, want: []string{"info node-pressure w1"}},
 		{name: "a Node whose disk is full", change: has(cluster.NodeDiskPressure, 0, func(w *world) {
 			w.node("w1").Disk.FreeBytes = mib

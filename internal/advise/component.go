@@ -160,7 +160,7 @@ func exits(c cluster.ComponentStatus) []string {
 // blocked tells whether another finding is the reason for a component that is
 // not ready.
 func (v *view) blocked(r cluster.NodeReport, c cluster.ComponentStatus) bool {
-	if r.Status.PodsAway && (c.Name == kubelet || c.Name == endpoint) {
+	if r.Status.PodsAway && (c.Name == kubelet || c.Name == endpoint) || c.Name == flannel && v.unregistered(r) {
 		return true
 	}
 	if c.Name == etcd {
@@ -257,52 +257,64 @@ const settling = 30 * time.Second
 
 // conditions is what Kubernetes holds against nodes, where no other finding is the reason.
 func (v *view) conditions() []cluster.Finding {
-	if !v.writable() { // no kubelet can take anything back
-		return nil
-	}
 	var all []cluster.Finding
 	for _, r := range v.answering() {
 		for _, c := range r.Status.Conditions {
-			if c.Type == cluster.NodeReady {
-				all = append(all, v.notReady(r, c)...)
-				continue
+			switch {
+			case !v.unexplained(r, c):
+			case c.Type == cluster.NodeReady:
+				all = append(all, v.notReady(r, c))
+			default:
+				all = append(all, pressure(r, c))
 			}
-			all = append(all, pressure(r, c)...)
 		}
 	}
 	return all
 }
 
-func (v *view) notReady(r cluster.NodeReport, c cluster.NodeCondition) []cluster.Finding {
-	recent := func(since time.Time) bool { return r.Status.Time.Sub(since) < settling }
-	unsettled := func(p cluster.ComponentStatus) bool {
-		return slices.Contains([]string{kubelet, containerd, endpoint, flannel}, p.Name) && (p.Phase != phaseReady || recent(p.Since))
+// unexplained tells whether the node's kubelet could have taken c back, and has had the time to.
+func (v *view) unexplained(r cluster.NodeReport, c cluster.NodeCondition) bool {
+	disk, _ := diskSpace(r)
+	if !v.writable() || r.Status.PodsAway || c.Type == cluster.NodeDiskPressure && disk.Code == codeDiskFull {
+		return false
 	}
-	if r.Status.PodsAway || recent(c.Since) || slices.ContainsFunc(r.Status.Components, unsettled) {
-		return nil
+	recent := func(since time.Time) bool { return c.Type == cluster.NodeReady && r.Status.Time.Sub(since) < settling }
+	needed := []string{kubelet, containerd, endpoint}
+	if c.Type == cluster.NodeReady && !c.Missing { // without a Node it is the other way round
+		needed = append(needed, flannel)
 	}
+	return !recent(c.Since) && !slices.ContainsFunc(r.Status.Components, func(p cluster.ComponentStatus) bool {
+		return slices.Contains(needed, p.Name) && (p.Phase != phaseReady || recent(p.Since))
+	})
+}
+
+// unregistered tells whether it is a finding that the node has no Node.
+func (v *view) unregistered(r cluster.NodeReport) bool {
+	return slices.ContainsFunc(r.Status.Conditions, func(c cluster.NodeCondition) bool { return c.Missing && v.unexplained(r, c) })
+}
+
+func (v *view) notReady(r cluster.NodeReport, c cluster.NodeCondition) cluster.Finding {
 	f := cluster.Finding{
 		Code: codeNodeNotReady, Severity: cluster.SeverityWarning, Node: r.Name,
 		What: r.Name + " is not Ready in Kubernetes, and gets no pods", Why: c.Message, Do: "kuorum logs " + r.Name + " kubelet",
 	}
-	if !v.spec.ConnectsPods() {
+	switch {
+	case c.Missing: // a kubelet registers only as it starts
+		f.Do = "kuorum lab reboot " + r.Name
+	case !v.spec.ConnectsPods():
 		f.Do = "Install your pod network, or mend it: spec.network.backend is none. If that works: " + f.Do
 	}
-	return []cluster.Finding{f}
+	return f
 }
 
-func pressure(r cluster.NodeReport, c cluster.NodeCondition) []cluster.Finding {
+func pressure(r cluster.NodeReport, c cluster.NodeCondition) cluster.Finding {
 	f := cluster.Finding{
 		Code: codeNodePressure, Severity: cluster.SeverityWarning, Node: r.Name,
 		What: fmt.Sprintf("%s has %s: it may evict pods, and turns new ones away", r.Name, c.Type), Why: c.Message,
 		Do: "kuorum kubectl describe node " + r.Name,
 	}
-	if c.Type == cluster.NodeDiskPressure {
-		if disk, _ := diskSpace(r); disk.Code == codeDiskFull {
-			return nil
-		}
-		// A kubelet says so for five minutes after there is room again.
+	if c.Type == cluster.NodeDiskPressure { // a kubelet says so for five minutes after there is room again
 		f.Severity, f.Do = cluster.SeverityInfo, "nothing, if its disk was full in the last five minutes; else it lacks inodes: df -i on "+r.Name
 	}
-	return []cluster.Finding{f}
+	return f
 }

@@ -75,6 +75,7 @@ func TestWords(t *testing.T) {
 		"kubelet not ready":                           "kubelet of w1 is not ready: starting for 1m30s | kubelet says why | kuorum logs w1 kubelet",
 		"a Node that is not Ready":                    "w1 is not Ready in Kubernetes, and gets no pods | its kubelet says why | kuorum logs w1 kubelet",
 		"a Node without a pod network":                "its kubelet says why | Install your pod network",
+		"a Node that was deleted":                     "its kubelet says why | kuorum lab reboot w1",
 		"a member of no node":                         "old | no node of cluster.yaml has its name or address https://198.18.0.77:2380 | kuorum etcd remove f00",
 		"near the quota and half empty":               "16 MiB of it in use | kuorum etcd defrag\n",
 		"a learner whose API server waits":            "99990 entries behind | kuorum etcd promote cp4",

@@ -74,6 +74,8 @@ type NodeCondition struct {
 	Type    string    `json:"type"`
 	Message string    `json:"message"` // one line
 	Since   time.Time `json:"since"`   // the agent has seen it without a break, by its own clock
+	// Missing tells that there is no Node at all; Type is NodeReady then.
+	Missing bool `json:"missing,omitempty"`
 }
 
 // Types of a NodeCondition, as Kubernetes has them.

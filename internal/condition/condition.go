@@ -35,7 +35,7 @@ func (w *Watch) Run(ctx context.Context, api API, name string) {
 		case !nodes.Synced || nodes.Failed != nil:
 			w.note(nil)
 		case known == nil:
-			w.note(notReady("there is no Node of that name"))
+			w.note([]cluster.NodeCondition{{Type: cluster.NodeReady, Message: "there is no Node of that name", Missing: true}})
 		default:
 			w.note(*known)
 		}
@@ -43,7 +43,7 @@ func (w *Watch) Run(ctx context.Context, api API, name string) {
 }
 
 // Bad lists the conditions that are not as they should be; the caller owns the list. It is empty
-// while the API cannot be followed: what was so before may be so no longer.
+// from when the watch is known to have failed, which takes minutes where the API is merely silent.
 func (w *Watch) Bad() []cluster.NodeCondition {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -63,10 +63,6 @@ func (w *Watch) note(bad []cluster.NodeCondition) {
 		}
 		w.bad = append(w.bad, c)
 	}
-}
-
-func notReady(why string) []cluster.NodeCondition {
-	return []cluster.NodeCondition{{Type: cluster.NodeReady, Message: why}}
 }
 
 // reported is what counts here of a NodeCondition (v1).
@@ -96,7 +92,7 @@ func read(object []byte) (*[]cluster.NodeCondition, error) {
 	}
 	var bad []cluster.NodeCondition
 	if r := all[cluster.NodeReady]; r.Status != "True" {
-		bad = notReady(r.why())
+		bad = append(bad, cluster.NodeCondition{Type: cluster.NodeReady, Message: r.why()})
 	}
 	for _, pressure := range []string{cluster.NodeMemoryPressure, cluster.NodeDiskPressure, cluster.NodePIDPressure} {
 		if r := all[pressure]; r.Status == "True" {

@@ -51,9 +51,9 @@ func TestWatch(t *testing.T) {
 		"listed anew":            {script{begun, ill, synced, begun, ill, synced}, []string{"Ready for 4s: no network"}},
 		"the API is away":        {told: script{begun, ill, synced, failed}},
 		"the API is back":        {script{begun, ill, synced, failed, synced}, []string{"Ready for 1s: no network"}},
-		"never registered":       {script{begun, synced}, []string{"Ready for 1s: there is no Node of that name"}},
-		"deleted":                {script{begun, well, synced, gone}, []string{"Ready for 1s: there is no Node of that name"}},
-		"deleted during a break": {script{begun, well, synced, failed, begun, synced}, []string{"Ready for 1s: there is no Node of that name"}},
+		"never registered":       {script{begun, synced}, []string{"missing for 1s: there is no Node of that name"}},
+		"deleted":                {script{begun, well, synced, gone}, []string{"missing for 1s: there is no Node of that name"}},
+		"deleted during a break": {script{begun, well, synced, failed, begun, synced}, []string{"missing for 1s: there is no Node of that name"}},
 		"without conditions":     {script{begun, node(), synced}, []string{"Ready for 1s: the Node gives no reason"}},
 		"somebody else's":        {told: script{begun, node("Ready=True", "EtcdIsVoter=True", "KernelDeadlock=False"), synced}},
 		"a silent kubelet":       {script{begun, node("PIDPressure=Unknown", "Ready=Unknown=silent"), synced}, []string{"Ready for 1s: silent"}},
@@ -69,6 +69,9 @@ func TestWatch(t *testing.T) {
 				w.Run(t.Context(), c.told, "w1")
 				var got []string
 				for _, bad := range w.Bad() {
+					if bad.Missing {
+						bad.Type = "missing"
+					}
 					got = append(got, fmt.Sprintf("%s for %s: %s", bad.Type, time.Since(bad.Since), bad.Message))
 				}
 				if diff := cmp.Diff(c.want, got); diff != "" {
