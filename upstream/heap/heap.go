@@ -22,30 +22,40 @@ const (
 	trimAnyway = 110 * time.Second
 	// fillsWithin is how soon a program that is busy would fill its room.
 	fillsWithin = 40 * time.Second
+	// glance is for how long a program is watched to tell whether it is busy. By the whole time since the last look
+	// it would seem calm as work begins, and busy when that is over.
+	glance = time.Second
 )
 
 // Trim collects garbage whenever the program has grown, and gives what that frees back to the kernel. A small
 // GOGC keeps a heap as small, but collects as often as the program fills its slack: fifty times while an API
 // server starts. It returns at once where KUORUM_TRIM_HEAP is not set, and else never.
 //
-// From its first trim on a program may have as many MiB of garbage as KUORUM_HEAP_ROOM says, if GOGC allows less. It is
+// From 10 s after its start a program may have as many MiB of garbage as KUORUM_HEAP_ROOM says, if GOGC allows less. It is
 // not trimmed while it is busy filling them.
 func Trim() {
 	if os.Getenv("KUORUM_TRIM_HEAP") == "" {
 		return
 	}
 	mib, _ := strconv.ParseUint(os.Getenv("KUORUM_HEAP_ROOM"), 10, 32) // no number: no room
-	start := measure()
-	h := history{room: mib << 20, gogc: start.gogc, last: start}
+	h := history{room: mib << 20, gogc: measure().gogc}
 	for rest := lookEvery; ; {
-		now := <-time.After(rest)
-		if h.due(measure()) {
+		before, now := watch(rest, measure)
+		if h.due(before, now) {
 			debug.FreeOSMemory()
 			h.trimmed = measure()
 		}
-		debug.SetGCPercent(h.percent())
-		rest = max(lookEvery, restFactor*time.Since(now))
+		debug.SetGCPercent(h.percent(now.live))
+		rest = max(lookEvery, restFactor*time.Since(now.at))
 	}
+}
+
+// watch blocks for rest, and returns the heap as it was a glance before the end of that, and at the end.
+func watch(rest time.Duration, measure func() sample) (before, now sample) {
+	<-time.After(rest - glance)
+	before = measure()
+	<-time.After(glance)
+	return before, measure()
 }
 
 // sample is the heap at a moment, in bytes.
@@ -71,25 +81,20 @@ func measure() sample {
 type history struct {
 	room    uint64 // bytes
 	gogc    uint64 // that it was started with
-	last    sample
 	trimmed sample // right after the last trim; zero before the first
 }
 
-// due takes the next sample, and tells whether to trim now. The pages of a busy program would be back within seconds.
-func (h *history) due(now sample) bool {
-	rate := float64(now.allocated-h.last.allocated) / now.at.Sub(h.last.at).Seconds()
-	h.last = now
-	if h.trimmed.at.IsZero() {
-		return true
-	}
+// due tells whether to trim now. A busy program would keep its clients waiting, and have its pages back within seconds.
+func (h history) due(before, now sample) bool {
+	rate := float64(now.allocated-before.allocated) / now.at.Sub(before.at).Seconds()
 	if h.room > 0 && rate*fillsWithin.Seconds() >= float64(h.room) {
 		return false
 	}
 	return now.held > h.trimmed.held+h.trimmed.held/slack || now.at.Sub(h.trimmed.at) >= trimAnyway
 }
 
-// percent is the GOGC that leaves the room to the heap of the last sample. It is never more than 300: the heap
-// may be far larger by the next.
-func (h *history) percent() int {
-	return int(max(h.gogc, min(100*h.room/max(h.last.live, 1), 300)))
+// percent is the GOGC that leaves the room to a heap of which so many bytes live. It is never more than 300: the heap
+// may be far larger by the next look.
+func (h history) percent(live uint64) int {
+	return int(max(h.gogc, min(100*h.room/max(live, 1), 300)))
 }
