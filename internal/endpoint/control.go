@@ -145,37 +145,62 @@ var ErrSilent = errors.New("the balancer does not answer")
 // Move is a POST to MovePath: it blocks until the peer at that address holds the
 // virtual IP, or fails with ErrSilent, or with what the balancer says.
 func (c Control) Move(ctx context.Context, to string, keep bool) error {
-	return c.post(ctx, fmt.Sprintf("%s?to=%s&keep=%t", MovePath, to, keep), nil)
+	return c.post(ctx, fmt.Sprintf("%s?to=%s&keep=%t", MovePath, to, keep))
 }
 
 // Expect is a POST to ExpectPath; it fails as Move does.
 func (c Control) Expect(ctx context.Context, from string, noIPv6 bool) error {
-	return c.post(ctx, fmt.Sprintf("%s?from=%s&noIPv6=%t", ExpectPath, from, noIPv6), nil)
+	return c.post(ctx, fmt.Sprintf("%s?from=%s&noIPv6=%t", ExpectPath, from, noIPv6))
 }
 
 // Part is a POST to PartPath: it blocks for parting.Patient at most, and fails as Move does.
 func (c Control) Part(ctx context.Context, address string) error {
-	return c.post(ctx, PartPath+"?address="+address, nil)
+	return c.post(ctx, PartPath+"?address="+address)
 }
 
 // Lull is a POST to LullPath; it fails with ErrSilent.
 func (c Control) Lull(ctx context.Context, o lull.Order) error {
-	return c.post(ctx, LullPath+string(o), nil)
+	return c.post(ctx, LullPath+string(o))
 }
 
-// Tell hands over the clients of another server; it fails as Move does.
-func (c Control) Tell(ctx context.Context, server netip.Addr, clients []netip.AddrPort) error {
+// post is on a connection of its own, so an order never meets one that a balancer has left.
+func (c Control) post(ctx context.Context, path string) error {
+	s := c.Session()
+	defer s.Close()
+	return s.post(ctx, path, nil)
+}
+
+// Session is a control socket whose connections stay open, for the clients of the virtual IP: those are asked for and told up to a
+// hundred times a second. Its methods may be called from several goroutines.
+type Session struct{ transport *http.Transport }
+
+// Session connects when it is first used, and again when the balancer has ended. The caller closes it.
+func (c Control) Session() Session {
+	dial := func(ctx context.Context, _, _ string) (net.Conn, error) {
+		return (&net.Dialer{}).DialContext(ctx, "unix", string(c))
+	}
+	return Session{&http.Transport{DialContext: dial, MaxIdleConnsPerHost: askers}}
+}
+
+// askers is more than a cluster has servers: each waits for news on a connection of its own.
+const askers = 16
+
+// Close ends the connections, those that are in use when their answers have come.
+func (s Session) Close() { s.transport.CloseIdleConnections() }
+
+// Tell hands over the clients of another server; it fails as Control.Move does.
+func (s Session) Tell(ctx context.Context, server netip.Addr, clients []netip.AddrPort) error {
 	body, err := json.Marshal(VIPClients{From: server, Clients: clients})
 	if err != nil {
 		return err
 	}
-	return c.post(ctx, ClientsPath, bytes.NewReader(body))
+	return s.post(ctx, ClientsPath, bytes.NewReader(body))
 }
 
 // Clients asks for the clients of the virtual IP here, as ClientsPath has it: it
 // blocks until there are others than at version since.
-func (c Control) Clients(ctx context.Context, since uint64) (list tickle.List, err error) {
-	resp, err := c.do(ctx, http.MethodGet, ClientsPath+"?since="+strconv.FormatUint(since, 10), nil)
+func (s Session) Clients(ctx context.Context, since uint64) (list tickle.List, err error) {
+	resp, err := s.do(ctx, http.MethodGet, ClientsPath+"?since="+strconv.FormatUint(since, 10), nil)
 	if err != nil {
 		return list, err
 	}
@@ -186,8 +211,8 @@ func (c Control) Clients(ctx context.Context, since uint64) (list tickle.List, e
 	return list, json.NewDecoder(resp.Body).Decode(&list)
 }
 
-func (c Control) post(ctx context.Context, path string, body io.Reader) error {
-	resp, err := c.do(ctx, http.MethodPost, path, body)
+func (s Session) post(ctx context.Context, path string, body io.Reader) error {
+	resp, err := s.do(ctx, http.MethodPost, path, body)
 	if err != nil {
 		return err
 	}
@@ -199,16 +224,12 @@ func (c Control) post(ctx context.Context, path string, body io.Reader) error {
 	return errors.New(strings.TrimSpace(string(why)))
 }
 
-func (c Control) do(ctx context.Context, method, path string, body io.Reader) (*http.Response, error) {
-	dial := func(ctx context.Context, _, _ string) (net.Conn, error) {
-		return (&net.Dialer{}).DialContext(ctx, "unix", string(c))
-	}
-	client := http.Client{Transport: &http.Transport{DialContext: dial, DisableKeepAlives: true}}
+func (s Session) do(ctx context.Context, method, path string, body io.Reader) (*http.Response, error) {
 	req, err := http.NewRequestWithContext(ctx, method, "http://endpoint"+path, body)
 	if err != nil {
 		return nil, err
 	}
-	resp, err := client.Do(req)
+	resp, err := s.transport.RoundTrip(req)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrSilent, err)
 	}

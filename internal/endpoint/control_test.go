@@ -8,11 +8,13 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"net/http/httptest"
 	"net/netip"
 	"os"
 	"path/filepath"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -91,6 +93,40 @@ func TestControlSocket(t *testing.T) {
 	}
 	if got := k.others.All(); len(got) != 2 {
 		t.Errorf("of one that is no peer any more it knows %v", got)
+	}
+}
+
+// TestSessionKeepsItsConnection, and finds the balancer that comes after one that has ended.
+func TestSessionKeepsItsConnection(t *testing.T) {
+	control := Control(filepath.Join(t.TempDir(), "x.sock"))
+	session := control.Session()
+	defer session.Close()
+	for range 2 {
+		ln, err := control.listen(t.Context())
+		if err != nil {
+			t.Fatal(err)
+		}
+		var accepted atomic.Int32
+		k := newKeeper(testVIP(), slog.New(slog.DiscardHandler))
+		balancer := httptest.NewUnstartedServer(k.orders())
+		_ = balancer.Listener.Close() // that of TCP
+		balancer.Listener = ln
+		balancer.Config.ConnState = func(_ net.Conn, state http.ConnState) {
+			if state == http.StateNew {
+				accepted.Add(1)
+			}
+		}
+		balancer.Start()
+		for range 10 {
+			_, err := session.Clients(t.Context(), 0)
+			if err := errors.Join(err, session.Tell(t.Context(), netip.MustParseAddr("198.18.0.12"), nil)); err != nil {
+				t.Error(err)
+			}
+		}
+		balancer.Close()
+		if n := accepted.Load(); n != 1 {
+			t.Errorf("20 requests have had %d connections", n)
+		}
 	}
 }
 

@@ -33,7 +33,9 @@ func (a *Agent) serveAPI(ctx context.Context) error {
 	mux.Handle("/", membersOnly(a.counted(a.membersAPI())))
 	if a.server != nil {
 		a.server.joinAPI(mux)
-		mux.Handle("GET "+clientsPath, membersOnly(a.tellClients(ctx, balancerControl)))
+		balancer := balancerControl.Session()
+		defer balancer.Close()
+		mux.Handle("GET "+clientsPath, membersOnly(a.tellClients(ctx, balancer)))
 	}
 	if a.machine.Node.Role.RunsPods() {
 		mux.Handle("POST "+membership.WithdrawPath, membersOnly(a.withdraw(ctx, awayFor, a.stays)))

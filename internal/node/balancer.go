@@ -208,7 +208,7 @@ const clientsPath = "/v1/vip/clients"
 
 // tellClients answers other servers until ctx ends, which is when the agent does:
 // nobody waits for those who wait for news.
-func (a *Agent) tellClients(ctx context.Context, balancer endpoint.Control) http.HandlerFunc {
+func (a *Agent) tellClients(ctx context.Context, balancer endpoint.Session) http.HandlerFunc {
 	return agent.Handle(func(r *http.Request, _ nothing) (tickle.List, error) {
 		if err := a.mayMoveLeads(r); err != nil {
 			return tickle.List{}, err
@@ -229,10 +229,12 @@ func (a *Agent) learnClients(ctx context.Context) {
 	if !a.machine.Spec.ServersHoldVIP() {
 		return
 	}
-	a.clientLearner(balancerControl).Run(ctx, a.otherServers)
+	balancer := balancerControl.Session()
+	defer balancer.Close()
+	a.clientLearner(balancer).Run(ctx, a.otherServers)
 }
 
-func (a *Agent) clientLearner(balancer endpoint.Control) tickle.Learner {
+func (a *Agent) clientLearner(balancer endpoint.Session) tickle.Learner {
 	servers := a.agents.Watchful()
 	ask := func(ctx context.Context, server netip.Addr, since uint64) (list tickle.List, err error) {
 		return list, servers.Call(ctx, server.String(), newsSince(clientsPath, since), nil, &list)

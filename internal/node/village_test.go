@@ -41,6 +41,14 @@ func (v *village) control(name string) endpoint.Control {
 	return endpoint.Control(filepath.Join(v.agents[name].etc, "control.sock"))
 }
 
+// session is with that balancer, until the test ends.
+func (v *village) session(t *testing.T, name string) endpoint.Session {
+	t.Helper()
+	s := v.control(name).Session()
+	t.Cleanup(s.Close)
+	return s
+}
+
 func newVillage(t *testing.T) *village {
 	t.Helper()
 	return newVillageApart(t, 0)
@@ -122,7 +130,7 @@ func (v *village) settle(t *testing.T, n cluster.Node) {
 		}))
 	}
 	if n.Role == cluster.RoleServer {
-		mux.Handle("GET "+clientsPath, membersOnly(a.tellClients(v.life, v.control(n.Name))))
+		mux.Handle("GET "+clientsPath, membersOnly(a.tellClients(v.life, v.session(t, n.Name))))
 		lulls := http.NewServeMux()
 		a.lullAPI(lulls, v.control(n.Name))
 		mux.Handle("POST "+lull.Begin.Path(), membersOnly(lulls))

@@ -310,7 +310,7 @@ func TestClientsOfTheVirtualIP(t *testing.T) {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		cp2.clientLearner(v.control("cp2")).Run(ctx, cp2.otherServers)
+		cp2.clientLearner(v.session(t, "cp2")).Run(ctx, cp2.otherServers)
 	}()
 	if in := <-told; in.From.String() != cp1.Address || len(in.Clients) != 1 || in.Clients[0] != guest {
 		t.Errorf("the balancer of cp2 is told %v", in)
@@ -321,7 +321,7 @@ func TestClientsOfTheVirtualIP(t *testing.T) {
 	}
 	cancel()
 	<-done
-	if err := v.control("cp2").Tell(t.Context(), netip.MustParseAddr(cp1.Address), make([]netip.AddrPort, 2)); err == nil || !strings.Contains(err.Error(), "too many") {
+	if err := v.session(t, "cp2").Tell(t.Context(), netip.MustParseAddr(cp1.Address), make([]netip.AddrPort, 2)); err == nil || !strings.Contains(err.Error(), "too many") {
 		t.Errorf("its balancer refuses, and that is %v", err)
 	}
 
