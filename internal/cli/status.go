@@ -44,7 +44,7 @@ when both are gone. Its findings are explained in docs/findings.md.
 Exit codes: 0 healthy, 3 degraded, 4 no quorum or nobody to ask, 6 --wait timed out.`,
 		Example: `  kuorum status
   kuorum status --watch              again every second
-  kuorum status --wait               until it is healthy
+  kuorum status --wait               until it is healthy, and its Nodes are Ready
   kuorum status --brief              one line
   kuorum status -o json | jq .quorum`,
 		Args: cobra.NoArgs,
@@ -52,7 +52,7 @@ Exit codes: 0 healthy, 3 degraded, 4 no quorum or nobody to ask, 6 --wait timed 
 	}
 	outputFlag(cmd, &o.output)
 	cmd.Flags().BoolVarP(&o.watch, "watch", "w", false, "print it again every second until ^C")
-	cmd.Flags().BoolVar(&o.wait, "wait", false, "wait until the cluster is healthy")
+	cmd.Flags().BoolVar(&o.wait, "wait", false, "wait until the cluster is healthy, and its Nodes are Ready")
 	cmd.Flags().BoolVar(&o.brief, "brief", false, "one line only")
 	cmd.Flags().DurationVar(&o.timeout, "timeout", 3*time.Minute, "give --wait up after this long")
 	cmd.MarkFlagsMutuallyExclusive("watch", "wait")
@@ -108,7 +108,7 @@ func judge(s cluster.Status) error {
 	}
 }
 
-// waitHealthy returns the first healthy status, or the last one with a Problem
+// waitHealthy returns the first status that is healthy and has no Node that lags, or the last one with a Problem
 // when time is up.
 func waitHealthy(ctx context.Context, t target, patience time.Duration) (cluster.Status, error) {
 	ctx, cancel := context.WithTimeout(ctx, patience)
@@ -126,7 +126,7 @@ func waitHealthy(ctx context.Context, t target, patience time.Duration) (cluster
 		if ctx.Err() == nil || why == nil && last.State == "" { // but it may be all that is known
 			why = err
 		}
-		if err == nil && s.State == cluster.StateHealthy {
+		if err == nil && s.State == cluster.StateHealthy && lagging(s) == nil {
 			return s, nil
 		}
 		select {
@@ -134,13 +134,42 @@ func waitHealthy(ctx context.Context, t target, patience time.Duration) (cluster
 			if !errors.Is(context.Cause(ctx), context.DeadlineExceeded) {
 				return cluster.Status{}, context.Cause(ctx)
 			}
-			return last, &cluster.Problem{
-				What: fmt.Sprintf("the cluster is not healthy after %v", patience), Err: why,
-				Do: "kuorum status", Exit: cluster.ExitTimeout,
-			}
+			return last, notInTime(last, patience, why)
 		case <-tick.C:
 		}
 	}
+}
+
+// notInTime tells what the last status has lacked; why is the error of a later look, or nil.
+func notInTime(last cluster.Status, patience time.Duration, why error) error {
+	what := "the cluster is not healthy"
+	if why == nil && last.State == cluster.StateHealthy {
+		what, why = "not all Nodes are Ready", lagging(last)
+	}
+	return &cluster.Problem{What: fmt.Sprintf("%s after %v", what, patience), Err: why, Do: "kuorum status", Exit: cluster.ExitTimeout}
+}
+
+// lagging names a Node that is not Ready: soon after a start that is no finding (ADR 0082).
+func lagging(s cluster.Status) error {
+	for _, n := range s.Nodes {
+		if c, found := notReady(n); found {
+			return fmt.Errorf("%s: %s", n.Name, c.Message)
+		}
+	}
+	return nil
+}
+
+// notReady is the condition by which a node's agent knows that its Node is not Ready.
+func notReady(n cluster.NodeReport) (c cluster.NodeCondition, found bool) {
+	if n.Status == nil {
+		return c, false
+	}
+	for _, c := range n.Status.Conditions {
+		if c.Type == cluster.NodeReady {
+			return c, true
+		}
+	}
+	return c, false
 }
 
 // watchStatus prints until ^C, which is how it is meant to end. A terminal is

@@ -3,7 +3,10 @@ package cli
 import (
 	"context"
 	"errors"
+	"regexp"
+	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"kuorum/internal/cluster"
@@ -56,6 +59,35 @@ func TestWaitLooksWithinItsTime(t *testing.T) {
 	if err := a.statusOnce(t.Context(), w.target, statusOptions{output: "table", wait: true, timeout: time.Minute}); err != nil {
 		t.Error(err)
 	}
+}
+
+// TestWaitOutlastsANodeThatIsNotReady: for 30 s that is no finding, and who waits wants to run pods next.
+func TestWaitOutlastsANodeThatIsNotReady(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		begun := time.Now()
+		w, _ := timersWork(t, func(r []cluster.NodeReport) {
+			r[0].Status.Conditions = []cluster.NodeCondition{{Type: cluster.NodeDiskPressure}}
+		})
+		whole := w.target.reports
+		w.target.reports = func(ctx context.Context) ([]cluster.NodeReport, error) {
+			r, err := whole(ctx)
+			if r[1].Status.Conditions = nil; time.Since(begun) < 5*time.Second {
+				r[1].Status.Conditions = []cluster.NodeCondition{{Type: cluster.NodeReady, Message: "no network yet", Since: r[1].Status.Time}}
+			}
+			return r, err
+		}
+		a, out, _ := testApp(t, nil)
+		err := a.statusOnce(t.Context(), w.target, statusOptions{output: "table", wait: true, timeout: 2 * time.Second})
+		if exitOf(err) != cluster.ExitTimeout || !strings.Contains(err.Error(), "not all Nodes are Ready after 2s: cp2: no network yet") {
+			t.Errorf("after 2 s: %v", err)
+		}
+		if !regexp.MustCompile(`(?s): healthy\n.*cp1 +server +yes .*cp2 +server +NotReady `).MatchString(out()) {
+			t.Errorf("after 2 s it prints:\n%s", out())
+		}
+		if _, err := waitHealthy(t.Context(), w.target, time.Minute); err != nil || time.Since(begun) != 5*time.Second {
+			t.Errorf("after %v: %v", time.Since(begun), err)
+		}
+	})
 }
 
 // TestWatchOfAProgram: who reads JSON gets nothing else.

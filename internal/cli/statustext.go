@@ -59,6 +59,9 @@ func nodeRow(n cluster.NodeReport, s cluster.Status) []string {
 		return row
 	}
 	row[2], row[3] = readyWord(n.Status.Ready), componentWord(*n.Status, "kube-apiserver")
+	if _, found := notReady(n); found && n.Status.Ready {
+		row[2] = "NotReady" // as kubectl has it
+	}
 	copy(row[4:], etcdWords(n.Status.Etcd, s))
 	if e := n.Status.External; e != nil {
 		row[4] = reachText(*e)
