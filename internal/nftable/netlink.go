@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"syscall"
 	"time"
 
@@ -17,26 +18,32 @@ const (
 	room = 256 << 20
 	// patience is for an answer that the kernel has written by the time it has taken the batch.
 	patience = 10 * time.Second
+	// atATime is how many commands the library is given at once.
+	atATime = 500
 )
 
 // batch is the messages of the commands, between one that begins and one that ends the transaction; none without any.
 //
-// The library makes them, and is given a socket that only keeps them. With a real one it has each answered, and waits for that
-// in vain where the kernel gives all up with one answer, as for want of memory. And what it makes of many refusals takes
-// the square of their number in time.
+// The library makes them, and is given a socket that only keeps them. With a real one it has the kernel repeat each rule, and
+// reads every refusal. It keeps each rule until it has sent it, so it gets some at a time, and its batches are made one.
 func (x Transaction) batch() (batch []netlink.Message, err error) {
 	conn := &nftables.Conn{TestDial: func(sent []netlink.Message) ([]netlink.Message, error) {
+		if len(batch) > 0 && len(sent) > 0 {
+			batch, sent = batch[:len(batch)-1], sent[1:] // without the end of the one, and the beginning of the other
+		}
 		batch = append(batch, sent...)
 		return nil, io.EOF // no answer, and no error
 	}}
 	t := x.Table.library()
-	for _, c := range x.commands {
-		if err := c.queue(conn, t); err != nil {
-			return nil, fmt.Errorf("cannot %s in the table %s: %w", c.verb, x.Table, err)
+	for some := range slices.Chunk(x.commands, atATime) {
+		for _, c := range some {
+			if err := c.queue(conn, t); err != nil {
+				return nil, fmt.Errorf("cannot %s in the table %s: %w", c.verb, x.Table, err)
+			}
 		}
-	}
-	if err := conn.Flush(); err != nil {
-		return nil, fmt.Errorf("cannot make the messages for the table %s: %w", x.Table, err)
+		if err := conn.Flush(); err != nil {
+			return nil, fmt.Errorf("cannot make the messages for the table %s: %w", x.Table, err)
+		}
 	}
 	return batch, nil
 }

@@ -54,6 +54,12 @@ func TestRealRefusal(t *testing.T) {
 		"the last":                 {func(x *Transaction) { x.AddRule("in", Jump("nowhere")) }, missing},
 		"not the last":             {func(x *Transaction) { x.AddRule("in", Jump("nowhere")); x.AddRule("in", Drop()) }, missing},
 		"an element that is to go": {func(x *Transaction) { x.DeleteElements("friends", []string{"192.0.2.3"}) }, missing},
+		"far from the first": {func(x *Transaction) {
+			for range 2 * atATime {
+				x.AddRule("in", Drop())
+			}
+			x.AddRule("in", Jump("nowhere"))
+		}, missing},
 		"all as a whole": {func(x *Transaction) { // a loop is found when all commands have been followed
 			x.AddChain("round")
 			x.AddRule("round", Jump("round"))
@@ -135,8 +141,7 @@ func TestRealLargeTransaction(t *testing.T) {
 	}
 }
 
-// TestRealManyRefusals cost little: the library, were it to read the answers, would
-// join the text of each to those of all before it.
+// TestRealManyRefusals cost little: only the first is read.
 func TestRealManyRefusals(t *testing.T) {
 	x := Transaction{Table: Table{Inet, "gone"}}
 	for range 10_000 {

@@ -14,8 +14,8 @@ import (
 	"github.com/google/nftables/expr"
 )
 
-// perMessage elements fit the 64 KiB of a netlink attribute, whose length would wrap around without
-// a word: one takes at most 340 bytes, with two addresses of IPv6 and the longest name of a chain.
+// perMessage elements fit the 64 KiB of a netlink attribute: one takes at most 340 bytes, with two addresses of IPv6 and the
+// longest name of a chain. The library would part a longer list, but numbers its elements in 14 bits.
 const perMessage = 128
 
 // Set is what a set or a map is declared with.
@@ -52,7 +52,6 @@ func (x *Transaction) AddSet(name string, s Set) {
 		return conn.AddSet(&nftables.Set{
 			Table: t, Name: name, KeyType: key, KeyByteOrder: binaryutil.BigEndian, IsMap: s.Leads, DataType: nftables.TypeVerdict, Comment: comment,
 			HasTimeout: s.Timeout > 0, Timeout: s.Timeout,
-			ID: 1, // all go by their names; without one the library counts in a variable that nothing guards
 		}, nil)
 	}})
 }
