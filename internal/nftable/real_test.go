@@ -141,7 +141,7 @@ func TestRealLargeTransaction(t *testing.T) {
 	}
 }
 
-// TestRealManyRefusals cost little: only the first is read.
+// TestRealManyRefusals do not cost the square of their number, as they would if the text of each were joined to those before it.
 func TestRealManyRefusals(t *testing.T) {
 	x := Transaction{Table: Table{Inet, "gone"}}
 	for range 10_000 {
