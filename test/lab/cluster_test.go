@@ -431,7 +431,7 @@ func TestPrivateKeysAreOwnersOnly(t *testing.T) {
 func TestHeapsAreTrimmed(t *testing.T) {
 	l := threeServers(t)
 	trimmed := regexp.MustCompile(`(?ms)^go_gc_cycles_forced_gc_cycles_total [1-9].*^go_gc_gogc_percent ([6-9]\d|\d{3})$`)
-	tryEvery(t, 4*time.Second, time.Minute, func() error { // one that is asked all the time is busy, and not trimmed
+	tryEvery(t, 4*time.Second, 30*time.Second, func() error { // one that is asked all the time is busy, and not trimmed
 		if r := try(t, "-c", l.name, "kubectl", "get", "--raw", "/metrics"); !trimmed.MatchString(r.out) {
 			return fmt.Errorf("it has never trimmed its heap, or has no room: %s", r.talk)
 		}
