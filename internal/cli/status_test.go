@@ -71,7 +71,8 @@ func TestWaitOutlastsANodeThatIsNotReady(t *testing.T) {
 		whole := w.target.reports
 		w.target.reports = func(ctx context.Context) ([]cluster.NodeReport, error) {
 			r, err := whole(ctx)
-			if r[1].Status.Conditions = nil; time.Since(begun) < 5*time.Second {
+			r[1].Status.Conditions = nil
+			if time.Since(begun) < 5*time.Second {
 				r[1].Status.Conditions = []cluster.NodeCondition{{Type: cluster.NodeReady, Message: "no network yet", Since: r[1].Status.Time}}
 			}
 			return r, err
