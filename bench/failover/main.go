@@ -4,12 +4,15 @@
 // scheduler lead. Probes of each kind start every 5 ms, from the machines' own network;
 // where that takes all processors, -every 5ms,10ms,50ms takes half as much.
 //
-//	go run ./bench/failover [-n 5] [-rounds 2] [-faults none,kill,freeze,cut,split,split-other,split-pair,api-kill,api-freeze,api-stop,etcd-freeze,move,roll,burst] [-systems kuorum,guide,tuned,service,worker] [-seen FILE]
+//	go run ./bench/failover [-n 5] [-rounds 2] [-faults none,kill,freeze,cut,split,split-other,split-pair,api-kill,api-freeze,api-stop,etcd-freeze,move,roll,burst] [-systems kuorum,guide,tuned,service,worker] [-seen FILE] [-logs DIR]
 //
 // The fault "none" is the control: the same load after the same moves of leaders, and nothing else.
 //
 // Fifty tries take hours. With -seen each is kept in FILE as it ends, and the table is of all
 // that the file has: those of earlier calls count, whatever their flags were.
+//
+// With -logs a try that has a gap of more than -over leaves the lab's logs in DIR (kuorum doctor --support), named after
+// the time at which its probes began. A gap's "at" counts from then.
 //
 // The systems run the same upstream programs in labs of the same kind, one after
 // the other, in rounds. "guide" has HAProxy and keepalived with the values of
@@ -59,6 +62,8 @@ func run(ctx context.Context, args []string) error {
 	p.every = paceFlag(flags)
 	flags.DurationVar(&p.patience, "patience", time.Minute, "how long probes go on when a fault should be over, until all kinds are back")
 	flags.BoolVar(&p.raw, "v", false, "print every try")
+	flags.StringVar(&p.logs, "logs", "", "a directory that keeps the lab's logs of tries with a long gap")
+	flags.DurationVar(&p.over, "over", 300*time.Millisecond, "what -logs takes for a long gap")
 	file := flags.String("seen", "", "a file that keeps all tries, for another call to go on")
 	if err := flags.Parse(args); err != nil {
 		return err
@@ -97,6 +102,9 @@ type plan struct {
 	every    *pace
 	patience time.Duration
 	raw      bool
+	// logs is the directory for the logs of tries with a gap of more than over; empty: none.
+	logs string
+	over time.Duration
 }
 
 // named is what a flag lists.
@@ -158,7 +166,18 @@ type cell struct {
 type outcome struct {
 	System string           `json:"system"`
 	Fault  string           `json:"fault"`
+	Victim string           `json:"victim,omitempty"`
+	Begun  time.Time        `json:"begun,omitzero"` // of the probes
 	Traces map[string]trace `json:"traces"`
+}
+
+// longest is the longest gap of any kind.
+func (o outcome) longest() time.Duration {
+	var gap time.Duration
+	for _, t := range o.Traces {
+		gap = max(gap, t.Gap)
+	}
+	return gap
 }
 
 // openResults has those of a file, if there is one.

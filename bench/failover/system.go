@@ -105,15 +105,15 @@ func (s system) round(ctx context.Context, faults []fault, p plan, seen results)
 	s.failed = map[string]time.Time{}
 	for _, f := range faults {
 		for range p.tries {
-			traces, err := s.try(ctx, f, config, p)
+			o, err := s.try(ctx, f, config, p)
 			if err != nil {
 				return fmt.Errorf("%s, %s: %w", s.name, f.text, err)
 			}
-			if err := seen.add(outcome{s.name, f.name, traces}); err != nil {
+			if err := seen.add(o); err != nil {
 				return err
 			}
 			if p.raw {
-				line, _ := json.Marshal(traces)
+				line, _ := json.Marshal(o.Traces)
 				fmt.Fprintf(os.Stderr, "%s %s %s\n", s.name, f.name, line)
 			}
 		}
@@ -121,34 +121,62 @@ func (s system) round(ctx context.Context, faults []fault, p plan, seen results)
 	return nil
 }
 
-// try has one fault happen to the server that does everything.
-func (s system) try(ctx context.Context, f fault, config string, p plan) (map[string]trace, error) {
+// try has one fault happen to the server that does everything, and mends it.
+func (s system) try(ctx context.Context, f fault, config string, p plan) (outcome, error) {
 	victim, err := s.gather(ctx)
 	if err != nil {
-		return nil, err
+		return outcome{}, err
 	}
 	if s.peer == nil && !pause.For(ctx, time.Until(s.failed[victim].Add(forgiven-warmUp))) {
-		return nil, ctx.Err()
+		return outcome{}, ctx.Err()
 	}
+	o, err := s.measure(ctx, f, victim, config, p)
+	if err != nil {
+		return outcome{}, err
+	}
+	if err := s.mend(ctx, f, victim); err != nil {
+		return outcome{}, err
+	}
+	if p.logs == "" || o.longest() <= p.over {
+		return o, nil
+	}
+	return o, s.keepLogs(ctx, p.logs, o)
+}
+
+// keepLogs writes the ends of all logs of the lab to a file in dir.
+func (s system) keepLogs(ctx context.Context, dir string, o outcome) error {
+	if err := os.MkdirAll(dir, 0o755); err != nil {
+		return err
+	}
+	file := filepath.Join(dir, fmt.Sprintf("%s-%s-%s.tar.gz", o.Begun.UTC().Format("20060102T150405.000Z"), o.System, o.Fault))
+	_, err := s.on(ctx, "doctor", "--support", file)
+	if _, missing := os.Stat(file); missing == nil {
+		return nil // its exit code tells what it thinks of this host
+	}
+	return err
+}
+
+// measure has the fault happen while probes run.
+func (s system) measure(ctx context.Context, f fault, victim, config string, p plan) (outcome, error) {
 	probes, err := s.probes(ctx, victim, config, p, f.aftermath)
 	if err != nil {
-		return nil, err
+		return outcome{}, err
 	}
 	pipe, err := probes.StdoutPipe()
 	if err != nil {
-		return nil, err
+		return outcome{}, err
 	}
 	ordering, err := probes.StdinPipe()
 	if err != nil {
-		return nil, err
+		return outcome{}, err
 	}
 	if err := probes.Start(); err != nil {
-		return nil, err
+		return outcome{}, err
 	}
 	out := bufio.NewReader(pipe)
 	// On a slow machine they take longer than warmUp to begin, and would miss the fault.
 	if _, err := out.ReadString('\n'); err != nil {
-		return nil, fmt.Errorf("the probes do not begin: %w", cmp.Or(probes.Wait(), err))
+		return outcome{}, fmt.Errorf("the probes do not begin: %w", cmp.Or(probes.Wait(), err))
 	}
 	begun := time.Now()
 	<-time.After(warmUp)
@@ -167,12 +195,9 @@ func (s system) try(ctx context.Context, f fault, config string, p plan) (map[st
 	var traces map[string]trace
 	unread := json.NewDecoder(out).Decode(&traces)
 	if err := cmp.Or(probes.Wait(), unread); err != nil {
-		return nil, fmt.Errorf("the probes: %w", err)
+		return outcome{}, fmt.Errorf("the probes: %w", err)
 	}
-	if failed != nil {
-		return nil, failed
-	}
-	return traces, s.mend(ctx, f, victim)
+	return outcome{s.name, f.name, victim, begun, traces}, failed
 }
 
 // probes is this program as a prober, in the machines' network.
