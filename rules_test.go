@@ -24,7 +24,7 @@ import (
 // their user declares. A new package needs a place here.
 var layers = []string{
 	"cluster cri host nftable pause relay spool step testnet yamljson",
-	"pki supervise bundle agent advise ballast datadir ejection ledger lull outage parting peerport priority registry vrrp tickle handover attachment loadbalancer netpolicy sizing survival",
+	"pki supervise bundle agent advise ballast datadir ejection ledger lull outage parting peerport priority readiness registry vrrp tickle handover attachment loadbalancer netpolicy sizing survival",
 	"component doctor drawing endpoint etcd fault history keyring kubeapi kubeconfig lesson review",
 	"addresspool apiservice condition design export labpki lease membership podnet relocation shutdown vip zones",
 	"node lab report",

@@ -59,8 +59,8 @@ type Config struct {
 	// Interval from the start of one check to the next; 500 ms by default.
 	Interval cluster.Duration `json:"interval,omitempty"`
 	// ReadyInterval is how long a backend that said it is ready is believed
-	// and only asked whether it lives; 2 s by default. 0 cannot be set: it is
-	// the default.
+	// and only asked whether it lives, while its clients hardly speak; 2 s by
+	// default. 0 cannot be set: it is the default.
 	ReadyInterval cluster.Duration `json:"readyInterval,omitempty"`
 	// Timeout of one check and of one connect; 1 s by default.
 	Timeout cluster.Duration `json:"timeout,omitempty"`

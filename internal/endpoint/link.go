@@ -91,6 +91,7 @@ type link struct {
 
 func (l *link) Asks() (hold <-chan struct{}) {
 	l.backend.latest.Store(l)
+	l.backend.poll.Word()
 	return l.talk.Asks()
 }
 
@@ -141,6 +142,32 @@ func (t *talk) silence() (s parting.Silence, known bool) {
 	s.Pace = now / time.Duration(max(1, t.words.Load()))
 	s.Client, s.Server = now-time.Duration(t.asked.Load()), now-time.Duration(last)
 	return s, true
+}
+
+// keepAsking asks m whether it is ready as often as its clients are worth. That is on a connection of its own: a check that
+// waits for /readyz sends no pings. It returns when ctx is done.
+func (p *pool) keepAsking(ctx context.Context, m *member) {
+	s := newSession(p.cfg, m.Address)
+	defer s.close()
+	m.poll.Run(ctx, func() { p.askOutOfTurn(ctx, m, s) })
+}
+
+// askOutOfTurn has m checked unless it says that it is ready. No answer within Timeout is no news: all are slow while etcd elects.
+func (p *pool) askOutOfTurn(ctx context.Context, m *member, s *session) {
+	if !p.locked(func(m *member) bool { return m.state == Healthy }, m) {
+		return // each check asks then
+	}
+	ctx, cancel := context.WithTimeout(ctx, time.Duration(p.cfg.Timeout))
+	defer cancel()
+	if _, err := s.connect(ctx); err == nil && s.read(ctx, "/readyz") {
+		return
+	}
+	s.close()
+	if ctx.Err() == nil {
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		m.doubt()
+	}
 }
 
 // spoke is member.spoke for who has not the mutex.

@@ -3,7 +3,9 @@ package endpoint
 import (
 	"context"
 	"io"
+	"log/slog"
 	"net"
+	"net/http"
 	"sync"
 	"testing"
 	"time"
@@ -78,4 +80,47 @@ func hangUps(t *testing.T, front string, servers []*apiServer) (n int64) {
 		n += s.accepted.Load()
 	}
 	return n
+}
+
+// TestServerInUseIsAskedWhetherItIsReady out of turn: one that answered its clients, and was not ready, got new ones for up to 2 s.
+func TestServerInUseIsAskedWhetherItIsReady(t *testing.T) {
+	b, servers := three(t, func(cfg *Config) { cfg.ReadyInterval, cfg.Local = cluster.Duration(time.Hour), "s1" })
+	client := b.connect()
+	for _, s := range servers[:2] {
+		s.code.Store(http.StatusInternalServerError)
+	}
+	eventually(t, "the one in use is found", func() bool { return client.name() == "s1" && b.backends()["s1"].State == Draining })
+	if unused := b.backends()["s2"].State; unused != Healthy {
+		t.Errorf("one that nobody uses is %s: it was asked", unused)
+	}
+}
+
+func TestWhatAQuestionOutOfTurnFinds(t *testing.T) {
+	for name, c := range map[string]struct {
+		happens func(*apiServer)
+		timeout time.Duration
+		doubted bool
+	}{
+		"it is ready":      {func(*apiServer) {}, time.Minute, false},
+		"it is not":        {func(s *apiServer) { s.code.Store(http.StatusInternalServerError) }, time.Minute, true},
+		"it has ended":     {(*apiServer).kill, time.Minute, true},
+		"its etcd is slow": {func(s *apiServer) { s.mute.Store(true) }, 200 * time.Millisecond, false},
+		"it is frozen":     {(*apiServer).freeze, 200 * time.Millisecond, false}, // the pings find that
+	} {
+		t.Run(name, func(t *testing.T) {
+			a := newAuthority(t)
+			server := newAPIServer(t, a, "s1")
+			cfg := testConfig(a, server).withDefaults()
+			cfg.Timeout = cluster.Duration(c.timeout)
+			p, s := newPool(cfg, 0, slog.New(slog.DiscardHandler)), newSession(cfg, server.address)
+			defer s.close()
+			m := p.members[0]
+			m.state = Healthy
+			c.happens(server)
+			p.askOutOfTurn(t.Context(), m, s)
+			if p.doubted(m) != c.doubted {
+				t.Errorf("it is doubted: %t", !c.doubted)
+			}
+		})
+	}
 }

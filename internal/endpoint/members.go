@@ -11,6 +11,7 @@ import (
 
 	"kuorum/internal/parting"
 	"kuorum/internal/pause"
+	"kuorum/internal/readiness"
 )
 
 func newMember(b Backend) *member {
@@ -19,6 +20,7 @@ func newMember(b Backend) *member {
 		Backend:  b,
 		kick:     make(chan struct{}, 1),
 		press:    make(chan struct{}, 1),
+		poll:     readiness.NewPoll(),
 		removed:  make(chan struct{}),
 		standing: standing, end: end,
 		state: Unknown, since: time.Now(),
@@ -91,6 +93,7 @@ func (p *pool) attend(ctx context.Context, m *member) {
 	var checks sync.WaitGroup
 	checks.Go(func() { p.keepChecking(ctx, m) })
 	checks.Go(func() { p.keepTrying(ctx, m) })
+	checks.Go(func() { p.keepAsking(ctx, m) })
 	select {
 	case <-ctx.Done():
 	case <-m.removed:
@@ -125,7 +128,7 @@ func (p *pool) keepChecking(ctx context.Context, m *member) {
 	defer probe.close()
 	watch(ctx, time.Duration(p.cfg.Interval), m.kick, func(ctx context.Context) {
 		if p.doubted(m) {
-			// Clients could not connect: do what they did.
+			// Clients could not connect, or it has said that it is not ready: begin as a client does.
 			probe.close()
 		}
 		p.noteQuestion(m)

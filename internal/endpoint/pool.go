@@ -11,6 +11,7 @@ import (
 
 	"kuorum/internal/host"
 	"kuorum/internal/lull"
+	"kuorum/internal/readiness"
 )
 
 const (
@@ -65,13 +66,15 @@ type member struct {
 	again *time.Timer // see kickAfter
 	// press asks for a trial of whether it works.
 	press chan struct{}
+	// poll has it asked for readiness out of turn while clients use it.
+	poll *readiness.Poll
 	// removed is closed when the backend is no longer one of the pool.
 	removed chan struct{}
 	away    atomic.Bool          // see probe
 	latest  atomic.Pointer[link] // whose client was the last to say something; it may be closed
 
 	health
-	suspect bool      // a connect failed since the last check
+	suspect bool      // a connect, or a question out of turn, failed since the last check
 	still   bool      // the last check has seen its process stand still
 	idle    bool      // clients have waited in vain, and it has done no work since
 	ailing  bool      // it says that it does not work; ill may not count yet
@@ -247,6 +250,9 @@ func (m *member) note(r result, judged moment) {
 	}
 	switch r.verdict {
 	case ready:
+		if r.works.After(m.works) {
+			m.poll.Asked()
+		}
 		m.heard, m.alive, m.works = r.begun, r.begun, r.works
 	case slow, unready, ill:
 		m.heard = r.begun
