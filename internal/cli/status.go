@@ -149,11 +149,14 @@ func notInTime(last cluster.Status, patience time.Duration, why error) error {
 	return &cluster.Problem{What: fmt.Sprintf("%s after %v", what, patience), Err: why, Do: "kuorum status", Exit: cluster.ExitTimeout}
 }
 
-// lagging names a Node that is not Ready: soon after a start that is no finding (ADR 0082).
+// lagging names a Node that is not known to be Ready: soon after a start that is no finding (ADR 0082).
 func lagging(s cluster.Status) error {
 	for _, n := range s.Nodes {
 		if c, found := notReady(n); found {
 			return fmt.Errorf("%s: %s", n.Name, c.Message)
+		}
+		if n.Status != nil && n.Status.Unwatched != "" {
+			return fmt.Errorf("%s does not know whether it is: %s", n.Name, n.Status.Unwatched)
 		}
 	}
 	return nil

@@ -91,6 +91,17 @@ func TestWaitOutlastsANodeThatIsNotReady(t *testing.T) {
 	})
 }
 
+// TestWaitOutlastsAnAgentThatCannotWatchItsNode: after an outage it tries again only every 5 s, and that is when Nodes are not Ready.
+func TestWaitOutlastsAnAgentThatCannotWatchItsNode(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w, _ := timersWork(t, func(r []cluster.NodeReport) { r[1].Status.Unwatched = "connection refused" })
+		_, err := waitHealthy(t.Context(), w.target, 2*time.Second)
+		if exitOf(err) != cluster.ExitTimeout || !strings.Contains(err.Error(), "cp2 does not know whether it is: connection refused") {
+			t.Errorf("after 2 s: %v", err)
+		}
+	})
+}
+
 // TestWatchOfAProgram: who reads JSON gets nothing else.
 func TestWatchOfAProgram(t *testing.T) {
 	a, out, talk := testApp(t, nil)

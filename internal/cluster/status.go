@@ -36,6 +36,8 @@ type NodeStatus struct {
 	Zones string `json:"zones,omitempty"`
 	// Conditions are those of its Node that are bad, as far as the API tells the node.
 	Conditions []NodeCondition `json:"conditions,omitempty"`
+	// Unwatched is why the agent does not know them. Empty: it does, or there is no Node to be had.
+	Unwatched string `json:"unwatched,omitempty"`
 	// Stale names components that run as an earlier cluster.yaml had them: they
 	// are restarted in the node's turn.
 	Stale []string `json:"stale,omitempty"`

@@ -22,8 +22,10 @@ type API interface {
 
 // Watch follows one Node. The zero value knows of nothing, and may be asked while it runs.
 type Watch struct {
-	mu  sync.Mutex
-	bad []cluster.NodeCondition
+	mu     sync.Mutex
+	bad    []cluster.NodeCondition
+	synced bool  // it has read the Node, or that there is none
+	failed error // why it does not follow it
 }
 
 // Run follows the Node of that name until ctx ends. It is for one caller at a time.
@@ -31,6 +33,9 @@ func (w *Watch) Run(ctx context.Context, api API, name string) {
 	var nodes kubeapi.Store[[]cluster.NodeCondition]
 	api.Follow(ctx, "/api/v1/nodes?fieldSelector=metadata.name%3D"+name, func(e kubeapi.Event) {
 		nodes.Heed(e, read)
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		w.synced, w.failed = nodes.Synced, nodes.Failed
 		switch known := nodes.Known[kubeapi.Key{Name: name}]; {
 		case !nodes.Synced || nodes.Failed != nil:
 			w.note(nil)
@@ -42,18 +47,23 @@ func (w *Watch) Run(ctx context.Context, api API, name string) {
 	})
 }
 
-// Bad lists the conditions that are not as they should be; the caller owns the list. It is empty
-// from when the watch is known to have failed, which takes minutes where the API is merely silent.
-func (w *Watch) Bad() []cluster.NodeCondition {
+// Bad lists the conditions that are not as they should be, or says why it does not know them; the caller owns the list.
+// That the watch has failed takes minutes to be known where the API is merely silent.
+func (w *Watch) Bad() (bad []cluster.NodeCondition, unwatched string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return slices.Clone(w.bad)
+	switch {
+	case w.failed != nil:
+		return nil, w.failed.Error()
+	case !w.synced:
+		return nil, "its Node has not been read yet"
+	}
+	return slices.Clone(w.bad), ""
 }
 
 // note keeps since when each has been bad, whatever its reasons were. A Node's own times may be by another machine's clock.
+// The caller has the mutex.
 func (w *Watch) note(bad []cluster.NodeCondition) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
 	before := w.bad
 	w.bad = nil
 	for _, c := range bad {

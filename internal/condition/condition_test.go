@@ -43,13 +43,14 @@ func TestWatch(t *testing.T) {
 		want []string
 	}{
 		"well":                   {told: script{begun, well, synced}},
-		"not listed to the end":  {told: script{begun}},
+		"not listed to the end":  {script{begun}, []string{"its Node has not been read yet"}},
+		"nothing told yet":       {nil, []string{"its Node has not been read yet"}},
 		"not ready":              {script{begun, ill, synced}, []string{"Ready for 1s: no network"}},
 		"ready again":            {told: script{begun, ill, synced, well}},
 		"another reason":         {script{begun, ill, synced, node("Ready=Unknown=silent")}, []string{"Ready for 2s: silent"}},
 		"ready in between":       {script{begun, ill, synced, well, ill}, []string{"Ready for 1s: no network"}},
 		"listed anew":            {script{begun, ill, synced, begun, ill, synced}, []string{"Ready for 4s: no network"}},
-		"the API is away":        {told: script{begun, ill, synced, failed}},
+		"the API is away":        {script{begun, ill, synced, failed}, []string{"refused"}},
 		"the API is back":        {script{begun, ill, synced, failed, synced}, []string{"Ready for 1s: no network"}},
 		"never registered":       {script{begun, synced}, []string{"missing for 1s: there is no Node of that name"}},
 		"deleted":                {script{begun, well, synced, gone}, []string{"missing for 1s: there is no Node of that name"}},
@@ -68,7 +69,11 @@ func TestWatch(t *testing.T) {
 				var w Watch
 				w.Run(t.Context(), c.told, "w1")
 				var got []string
-				for _, bad := range w.Bad() {
+				all, unwatched := w.Bad()
+				if unwatched != "" {
+					got = append(got, unwatched)
+				}
+				for _, bad := range all {
 					if bad.Missing {
 						bad.Type = "missing"
 					}

@@ -59,7 +59,10 @@ func (a *Agent) Status(ctx context.Context) cluster.NodeStatus {
 	if a.place.astray {
 		s.Ready, s.Lost, s.Addresses = false, a.machine.Node.Address, a.place.addresses
 	}
-	s.NoIPv6, s.Conditions = a.noIPv6.Load(), a.conditions.Bad()
+	s.NoIPv6 = a.noIPv6.Load()
+	if s.Role.RunsPods() {
+		s.Conditions, s.Unwatched = a.conditions.Bad()
+	}
 	var all sync.WaitGroup
 	var states []supervise.State
 	all.Go(func() { states = a.supervisor.Probe(ctx) })
