@@ -154,8 +154,8 @@ func (p *pool) keepAsking(ctx context.Context, m *member) {
 
 // askOutOfTurn has m checked unless it says that it is ready. No answer within Timeout is no news: all are slow while etcd elects.
 func (p *pool) askOutOfTurn(ctx context.Context, m *member, s *session) {
-	if !p.locked(func(m *member) bool { return m.state == Healthy }, m) {
-		return // each check asks then
+	if !p.locked(func(m *member) bool { return m.state == Healthy }, m) || !p.dispensable(m) {
+		return // each check asks, or the answer would change nothing
 	}
 	ctx, cancel := context.WithTimeout(ctx, time.Duration(p.cfg.Timeout))
 	defer cancel()

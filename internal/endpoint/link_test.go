@@ -84,7 +84,9 @@ func hangUps(t *testing.T, front string, servers []*apiServer) (n int64) {
 
 // TestServerInUseIsAskedWhetherItIsReady out of turn: one that answered its clients, and was not ready, got new ones for up to 2 s.
 func TestServerInUseIsAskedWhetherItIsReady(t *testing.T) {
-	b, servers := three(t, func(cfg *Config) { cfg.ReadyInterval, cfg.Local = cluster.Duration(time.Hour), "s1" })
+	b, servers := three(t, func(cfg *Config) {
+		cfg.Interval, cfg.ReadyInterval, cfg.Local = cluster.Duration(time.Hour), cluster.Duration(time.Hour), "s1"
+	})
 	client := b.connect()
 	for _, s := range servers[:2] {
 		s.code.Store(http.StatusInternalServerError)
@@ -96,26 +98,29 @@ func TestServerInUseIsAskedWhetherItIsReady(t *testing.T) {
 }
 
 func TestWhatAQuestionOutOfTurnFinds(t *testing.T) {
+	unready := func(s *apiServer) { s.code.Store(http.StatusInternalServerError) }
 	for name, c := range map[string]struct {
 		happens func(*apiServer)
 		timeout time.Duration
+		other   State
 		doubted bool
 	}{
-		"it is ready":      {func(*apiServer) {}, time.Minute, false},
-		"it is not":        {func(s *apiServer) { s.code.Store(http.StatusInternalServerError) }, time.Minute, true},
-		"it has ended":     {(*apiServer).kill, time.Minute, true},
-		"its etcd is slow": {func(s *apiServer) { s.mute.Store(true) }, 200 * time.Millisecond, false},
-		"it is frozen":     {(*apiServer).freeze, 200 * time.Millisecond, false}, // the pings find that
+		"it is ready":      {func(*apiServer) {}, time.Minute, Healthy, false},
+		"it is not":        {unready, time.Minute, Healthy, true},
+		"nor is any other": {unready, time.Minute, Draining, false},
+		"it has ended":     {(*apiServer).kill, time.Minute, Healthy, true},
+		"its etcd is slow": {func(s *apiServer) { s.mute.Store(true) }, 200 * time.Millisecond, Healthy, false},
+		"it is frozen":     {(*apiServer).freeze, 200 * time.Millisecond, Healthy, false}, // the pings find that
 	} {
 		t.Run(name, func(t *testing.T) {
 			a := newAuthority(t)
 			server := newAPIServer(t, a, "s1")
-			cfg := testConfig(a, server).withDefaults()
+			cfg := testConfig(a, server, newAPIServer(t, a, "s2")).withDefaults()
 			cfg.Timeout = cluster.Duration(c.timeout)
 			p, s := newPool(cfg, 0, slog.New(slog.DiscardHandler)), newSession(cfg, server.address)
 			defer s.close()
 			m := p.members[0]
-			m.state = Healthy
+			m.state, m.since, p.members[1].state = Healthy, time.Now().Add(-busyFor), c.other
 			c.happens(server)
 			p.askOutOfTurn(t.Context(), m, s)
 			if p.doubted(m) != c.doubted {
