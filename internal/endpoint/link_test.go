@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"kuorum/internal/cluster"
@@ -125,6 +126,30 @@ func TestWhatAQuestionOutOfTurnFinds(t *testing.T) {
 			p.askOutOfTurn(t.Context(), m, s)
 			if p.doubted(m) != c.doubted {
 				t.Errorf("it is doubted: %t", !c.doubted)
+			}
+		})
+	}
+}
+
+// TestCheckForReadinessCountsAsAQuestion, and a ping does not: else the few words of an idle cluster would add up to more of them.
+func TestCheckForReadinessCountsAsAQuestion(t *testing.T) {
+	for name, c := range map[string]struct {
+		newer time.Duration // is its word that it is ready
+		asked bool
+	}{"a ping": {0, true}, "/readyz": {time.Second, false}} {
+		synctest.Test(t, func(t *testing.T) {
+			m := newMember(Backend{})
+			m.works = time.Now()
+			for range 100 {
+				m.poll.Word()
+			}
+			m.note(result{verdict: ready, works: m.works.Add(c.newer)}, moment{})
+			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+			defer cancel()
+			asked := false
+			m.poll.Run(ctx, func() { asked = true })
+			if asked != c.asked {
+				t.Errorf("after %s it is asked out of turn: %t", name, asked)
 			}
 		})
 	}

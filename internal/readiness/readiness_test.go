@@ -48,7 +48,7 @@ func TestQuestionsFollowUse(t *testing.T) {
 	}
 }
 
-// TestQuestionInTurnTakesThePlace of one that became due during a rest.
+// TestQuestionInTurnTakesThePlace of one that was due, and had not been asked yet.
 func TestQuestionInTurnTakesThePlace(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
