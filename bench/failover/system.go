@@ -150,10 +150,10 @@ func (s system) keepLogs(ctx context.Context, dir string, o outcome) error {
 	}
 	file := filepath.Join(dir, fmt.Sprintf("%s-%s-%s.tar.gz", o.Begun.UTC().Format("20060102T150405.000Z"), o.System, o.Fault))
 	_, err := s.on(ctx, "doctor", "--support", file)
-	if _, missing := os.Stat(file); missing == nil {
-		return nil // its exit code tells what it thinks of this host
+	if _, unwritten := os.Stat(file); unwritten != nil { // doctor also fails for what it thinks of this host
+		return fmt.Errorf("cannot keep the lab's logs: %w", cmp.Or(err, unwritten))
 	}
-	return err
+	return nil
 }
 
 // measure has the fault happen while probes run.
