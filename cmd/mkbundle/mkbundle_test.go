@@ -9,7 +9,6 @@ import (
 	"io"
 	"io/fs"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -257,32 +256,6 @@ func TestMissingNeedsAreNamed(t *testing.T) {
 	// What is installed after all would be taken for ours, and its service disabled.
 	if !program("chroot", "coreutils").there(t.Context()) {
 		t.Error("a program in /usr/sbin is not found where the PATH does not lead there")
-	}
-}
-
-// TestServicesAreNotStarted: packages are told so while they are installed, and
-// never again.
-func TestServicesAreNotStarted(t *testing.T) {
-	policy := filepath.Join(t.TempDir(), "policy-rc.d")
-	failed := errors.New("no such package")
-	err := withoutServices(policy, func() error {
-		exit, ok := errors.AsType[*exec.ExitError](exec.CommandContext(t.Context(), policy).Run())
-		if !ok || exit.ExitCode() != 101 {
-			t.Errorf("the policy says %v", exit)
-		}
-		return failed
-	})
-	if _, there := os.Stat(policy); !errors.Is(err, failed) || !errors.Is(there, fs.ErrNotExist) {
-		t.Errorf("got %v, and the policy: %v", err, there)
-	}
-	if err := os.WriteFile(policy, []byte("theirs"), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	if err := withoutServices(policy, func() error { return nil }); err != nil {
-		t.Error(err)
-	}
-	if text, err := os.ReadFile(policy); string(text) != "theirs" || err != nil {
-		t.Errorf("the policy of the machine is %q, %v", text, err)
 	}
 }
 

@@ -1,14 +1,11 @@
 package main
 
 import (
-	"bytes"
 	"context"
 	"debug/elf"
-	"errors"
 	"fmt"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"slices"
 	"strings"
 
@@ -83,88 +80,16 @@ func program(name string, packages ...string) need {
 
 // ensure installs what is missing, where it may; elsewhere it tells how.
 func ensure(ctx context.Context, needs []need) error {
-	missing := slices.DeleteFunc(needs, func(n need) bool { return n.there(ctx) })
-	if len(missing) == 0 {
-		return nil
-	}
 	var what, packages []string
-	for _, n := range missing {
+	for _, n := range slices.DeleteFunc(needs, func(n need) bool { return n.there(ctx) }) {
 		what = append(what, n.what)
 		packages = append(packages, n.packages...)
 	}
-	install := "apt-get install -y --no-install-recommends " + strings.Join(packages, " ")
-	_, err := exec.LookPath("apt-get")
-	if err != nil || os.Geteuid() != 0 {
-		return fmt.Errorf("missing: %s. On Debian, as root: %s", strings.Join(what, ", "), install)
+	if _, err := exec.LookPath("apt-get"); err == nil && os.Geteuid() == 0 {
+		return apt{root: "/"}.install(ctx, packages)
 	}
-	say("installing %s", strings.Join(packages, " "))
-	if slices.Contains(packages, "cloud-init") {
-		if err := forbidCloudInit("/etc/cloud"); err != nil {
-			return err
-		}
+	if len(what) == 0 {
+		return nil
 	}
-	if err := aptGet(ctx, "update"); err != nil {
-		return err
-	}
-	if err := withoutServices(servicePolicy, func() error { return aptGet(ctx, strings.Fields(install)[1:]...) }); err != nil {
-		return err
-	}
-	return disableServices(ctx, packages)
-}
-
-// disableServices keeps what was installed for its program alone from being started
-// with this machine: Debian enables each service as it installs it.
-func disableServices(ctx context.Context, packages []string) error {
-	var services []string
-	for _, name := range []string{"haproxy", "keepalived", "nginx"} {
-		if slices.Contains(packages, name) {
-			services = append(services, name)
-		}
-	}
-	if _, err := exec.LookPath("systemctl"); err != nil || services == nil {
-		return nil //nolint:nilerr // nobody starts services here
-	}
-	if out, err := exec.CommandContext(ctx, "systemctl", append([]string{"disable"}, services...)...).CombinedOutput(); err != nil {
-		return fmt.Errorf("cannot disable the services %s, which were installed for their programs: %w: %s", strings.Join(services, ", "), err, bytes.TrimSpace(out))
-	}
-	return nil
-}
-
-// forbidCloudInit keeps cloud-init, which is installed for its judgement alone, from making
-// this machine anew when it starts the next time.
-func forbidCloudInit(dir string) error {
-	if err := os.MkdirAll(dir, 0o755); err != nil {
-		return fmt.Errorf("cannot keep cloud-init from changing this machine: %w", err)
-	}
-	if err := os.WriteFile(filepath.Join(dir, "cloud-init.disabled"), nil, 0o644); err != nil {
-		return fmt.Errorf("cannot keep cloud-init from changing this machine: %w", err)
-	}
-	return nil
-}
-
-// servicePolicy is the program that Debian's packages ask before they start
-// their services.
-const servicePolicy = "/usr/sbin/policy-rc.d"
-
-// withoutServices lets do install packages without their services being started:
-// nginx would take port 80 of this machine. A policy that is there is left alone,
-// unless it is ours of a run that was interrupted.
-func withoutServices(policy string, do func() error) error {
-	const forbid = "#!/bin/sh\n# mkbundle installs packages\nexit 101\n"
-	if have, err := os.ReadFile(policy); err == nil && string(have) != forbid {
-		return do()
-	}
-	if err := os.WriteFile(policy, []byte(forbid), 0o755); err != nil {
-		return fmt.Errorf("cannot keep services from being started: %w", err)
-	}
-	return errors.Join(do(), os.Remove(policy))
-}
-
-func aptGet(ctx context.Context, args ...string) error {
-	cmd := exec.CommandContext(ctx, "apt-get", args...)
-	cmd.Env = append(os.Environ(), "DEBIAN_FRONTEND=noninteractive")
-	if out, err := cmd.CombinedOutput(); err != nil {
-		return errors.Join(fmt.Errorf("cannot run apt-get %s: %w", strings.Join(args, " "), err), errors.New(string(out)))
-	}
-	return nil
+	return fmt.Errorf("missing: %s. On Debian, as root: apt-get install -y --no-install-recommends %s", strings.Join(what, ", "), strings.Join(packages, " "))
 }
