@@ -35,7 +35,7 @@ func lock(path string) (unlock func(), err error) {
 		return nil, fmt.Errorf("cannot lock %s: %w", path, err)
 	}
 	for end := time.Now().Add(lockPatience); ; <-time.After(lockEvery) {
-		err := os.Symlink(lockMark+self, name)
+		err := take(os.Symlink, self, name)
 		if err == nil {
 			return func() { _ = os.Remove(name) }, nil
 		}
@@ -49,6 +49,19 @@ func lock(path string) (unlock func(), err error) {
 			return nil, held(path, name)
 		}
 	}
+}
+
+// take makes the lock by link, which is os.Symlink but for tests. Where the file system has no links, as FAT and folders that are shared
+// with a virtual machine, it is the file that kubectl makes.
+func take(link func(target, name string) error, self, name string) error {
+	if err := link(lockMark+self, name); err == nil || errors.Is(err, os.ErrExist) {
+		return err
+	}
+	f, err := os.OpenFile(name, os.O_CREATE|os.O_EXCL, 0o600)
+	if err != nil {
+		return err
+	}
+	return f.Close()
 }
 
 // lockedByUs tells whether a kuorum has taken the lock of path, whether that lives or not.

@@ -148,3 +148,15 @@ func TestLockExcludes(t *testing.T) {
 		}
 	}
 }
+
+// TestLockWithoutLinks is taken all the same, and once.
+func TestLockWithoutLinks(t *testing.T) {
+	name := filepath.Join(t.TempDir(), "config.lock")
+	noLinks := func(_, _ string) error { return os.ErrPermission }
+	if err := take(noLinks, "one", name); err != nil {
+		t.Fatal(err)
+	}
+	if err := take(noLinks, "another", name); !errors.Is(err, os.ErrExist) {
+		t.Errorf("the second gets %v", err)
+	}
+}
