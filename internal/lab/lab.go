@@ -309,9 +309,21 @@ func (s Store) CgroupPath(lab string, names ...string) string { return s.lab(lab
 
 func contextName(lab string) string { return "kuorum-" + lab }
 
-// lock takes a lab's lock file without waiting. The kernel lets go of it when
+// lockPatience is for who only looks at a lock: he has it for microseconds, unless he loses his processor just then.
+const lockPatience = 500 * time.Millisecond
+
+// lock takes a lab's lock file, or fails with EWOULDBLOCK after lockPatience. The kernel lets go of it when
 // the holder ends, however it ends.
 func lock(path string) (*os.File, error) {
+	for end := time.Now().Add(lockPatience); ; <-time.After(processPoll) {
+		f, err := tryLock(path) // opened anew: its holder may have removed it
+		if !errors.Is(err, syscall.EWOULDBLOCK) || time.Now().After(end) {
+			return f, err
+		}
+	}
+}
+
+func tryLock(path string) (*os.File, error) {
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 		return nil, fmt.Errorf("cannot make the lab's directory: %w", err)
 	}
@@ -323,6 +335,18 @@ func lock(path string) (*os.File, error) {
 		return nil, errors.Join(fmt.Errorf("cannot lock %s: %w", path, err), f.Close())
 	}
 	return f, nil
+}
+
+// vacant is nil if nobody holds a lock file, and EWOULDBLOCK if somebody does. It makes no file, and two who look at a time do not see each other.
+func vacant(path string) error {
+	f, err := os.Open(path)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	if err != nil {
+		return fmt.Errorf("cannot look at a lock: %w", err)
+	}
+	return errors.Join(syscall.Flock(int(f.Fd()), syscall.LOCK_SH|syscall.LOCK_NB), f.Close())
 }
 
 // secondNetwork is that of IPv6 which the lab's machines have, if they do.

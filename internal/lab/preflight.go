@@ -7,6 +7,9 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
+	"path/filepath"
+	"slices"
+	"strings"
 	"time"
 
 	"kuorum/internal/cluster"
@@ -82,6 +85,41 @@ func checkHost(ctx context.Context, root string, spec *cluster.Spec, l *Lab) err
 		return err
 	}
 	return letInotify(facts, need)
+}
+
+// checkKubeconfig refuses a file that cannot take the lab, or in which that would cost somebody his way to another cluster.
+func (u *Up) checkKubeconfig() error {
+	if u.KubeconfigFile.Path == "" {
+		return nil
+	}
+	if err := cmp.Or(u.KubeconfigFile.Check(), u.harmsKubeconfig()); err != nil {
+		return &cluster.Problem{
+			What: "cannot merge the cluster into your kubeconfig", Err: err,
+			Do: "name another one with KUBECONFIG=FILE, or add --no-kubeconfig: kuorum kubectl needs none", Exit: cluster.ExitRefused,
+		}
+	}
+	return nil
+}
+
+func (u *Up) harmsKubeconfig() error {
+	name := u.Spec.Metadata.Name
+	path, err := filepath.Abs(u.KubeconfigFile.Path)
+	if err != nil {
+		return err
+	}
+	target := host.WithoutLinks(path)
+	owner := u.Store.lab(filepath.Base(filepath.Dir(target)))
+	if owner.Name != name && host.WithoutLinks(owner.Kubeconfig()) == target { // also if that lab is gone: the file would be in its way
+		return fmt.Errorf("%s is the own one of lab %q", path, owner.Name)
+	}
+	server, err := u.KubeconfigFile.Server(contextName(name))
+	if err != nil || server == "" || strings.HasPrefix(server, onHost) {
+		return err
+	}
+	if l, err := u.Store.Open(name); err == nil && slices.Contains(l.State.Kubeconfigs, path) {
+		return nil // a user has changed this lab's entry
+	}
+	return fmt.Errorf("%s has a cluster %s already, at %s, whose keys would be lost", path, contextName(name), server)
 }
 
 // Need is what must be free for the lab to start with the machines of spec. Those that have run have their disks.

@@ -2,12 +2,14 @@ package lab
 
 import (
 	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
 	"kuorum/internal/cluster"
 	"kuorum/internal/doctor"
 	"kuorum/internal/host"
+	"kuorum/internal/kubeconfig"
 )
 
 // TestLimitIsRaisedLast: too few inotify instances refuse nothing, since they can be
@@ -63,6 +65,39 @@ func TestNotOnSwitch(t *testing.T) {
 		}
 		if err := notOnSwitch(spec); (err != nil) != refused {
 			t.Errorf("%s: %v", address, err)
+		}
+	}
+}
+
+// TestUpTakesNoOtherClustersKubeconfig: people export a lab's admin.conf, and try a cluster of theirs as a lab of the same name.
+func TestUpTakesNoOtherClustersKubeconfig(t *testing.T) {
+	s, l := testLab(t)
+	link := filepath.Join(t.TempDir(), "config")
+	if err := os.Symlink(l.Kubeconfig(), link); err != nil {
+		t.Fatal(err)
+	}
+	leadingTo := func(server string, file kubeconfig.File) string {
+		text := strings.ReplaceAll(string(readFile(t, l.Kubeconfig())), l.Server(), server)
+		if err := os.WriteFile(file.Path, []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		return file.Path
+	}
+	for _, test := range []struct{ what, name, path, want string }{
+		{"that of another lab", "two", l.Kubeconfig(), `the own one of lab "one"`},
+		{"a link to it", "two", link, `the own one of lab "one"`},
+		{"that of a lab which is gone", "two", s.lab("gone").Kubeconfig(), `the own one of lab "gone"`},
+		{"the lab's own", "one", l.Kubeconfig(), ""},
+		{"a cluster of that name elsewhere", "one", leadingTo("https://192.0.2.1:6443", newKubeconfig(t)), "at https://192.0.2.1:6443"},
+		{"a cluster of another name", "two", leadingTo("https://192.0.2.1:6443", newKubeconfig(t)), ""},
+		{"a former lab of that name", "one", leadingTo(onHost+"1", newKubeconfig(t)), ""},
+		{"the lab's entry, as its user has changed it", "one", leadingTo("https://localhost:26443", newKubeconfig(t, l)), ""},
+	} {
+		spec := *l.Spec
+		spec.Metadata.Name = test.name
+		err := (&Up{Store: s, Spec: &spec, KubeconfigFile: kubeconfig.File{Path: test.path}}).checkKubeconfig()
+		if (err == nil) != (test.want == "") || err != nil && !strings.Contains(err.Error(), test.want) {
+			t.Errorf("%s: got %v, want %q", test.what, err, test.want)
 		}
 	}
 }

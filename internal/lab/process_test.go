@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"kuorum/internal/cluster"
+	"kuorum/internal/step"
 )
 
 func TestRunning(t *testing.T) {
@@ -181,4 +182,52 @@ func killed(process *exec.Cmd) bool {
 	_ = process.Wait()
 	end, ok := process.ProcessState.Sys().(syscall.WaitStatus)
 	return ok && end.Signal() == syscall.SIGKILL
+}
+
+// TestLooksAreNoHolders: commands that ask whether a lab runs do not take each other for it, and keep no up from starting it.
+func TestLooksAreNoHolders(t *testing.T) {
+	s, l := testLab(t)
+	for _, path := range []string{l.path("lab.lock"), l.dir + verbLock} {
+		looking, err := os.Create(path) // one who has lost his processor in the middle of a look
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := syscall.Flock(int(looking.Fd()), syscall.LOCK_SH); err != nil {
+			t.Fatal(err)
+		}
+		if err := errors.Join(l.gone(), s.Busy(l.Name)); err != nil {
+			t.Error(err)
+		}
+		synctest.Test(t, func(t *testing.T) {
+			time.AfterFunc(110*time.Millisecond, func() { _ = errors.Join(os.Remove(path), looking.Close()) }) // as a down ends
+			held, err := lock(path)
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer held.Close()
+			if errors.Join(l.gone(), s.Busy(l.Name)) == nil {
+				t.Error("nobody seems to hold", path)
+			}
+		})
+	}
+}
+
+// TestWaitsEndWithTheLab: when its process has died nothing will come, and the wait keeps down out.
+func TestWaitsEndWithTheLab(t *testing.T) {
+	s, l := testLab(t)
+	waits := []step.Step{{Name: "wait for a machine", Do: func(ctx context.Context) error { return l.WaitReady(ctx, "cp1") }}}
+	all := (&Up{Store: s, Spec: l.Spec, Wait: true, lab: l}).Steps()
+	for _, wait := range append(waits, all[len(all)-3:]...) {
+		held, err := lock(l.path("lab.lock"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		time.AfterFunc(50*time.Millisecond, func() { _ = held.Close() })
+		ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+		err = wait.Do(ctx)
+		if p, ok := errors.AsType[*cluster.Problem](err); !ok || p.Log != l.path("lab.log") || ctx.Err() != nil {
+			t.Errorf("%s: %v", wait.Name, err)
+		}
+		cancel()
+	}
 }

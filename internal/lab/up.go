@@ -63,12 +63,12 @@ func (u *Up) Steps() []step.Step {
 		steps = append(steps, step.Step{Name: "merge the kubeconfig into " + u.KubeconfigFile.Path, Do: u.merge})
 	}
 	if u.Wait {
-		steps = append(steps, step.Step{Name: "wait for the API", Do: u.waitAPI})
+		steps = append(steps, step.Step{Name: "wait for the API", Do: u.whileItRuns(u.waitAPI)})
 	}
 	if u.Wait && u.Spec.ConnectsPods() {
 		steps = append(steps,
-			step.Step{Name: fmt.Sprintf("wait for %d nodes to be Ready", len(u.Spec.KubernetesNodes())), Do: u.waitNodes},
-			step.Step{Name: "run a first pod", Do: u.waitPod},
+			step.Step{Name: fmt.Sprintf("wait for %d nodes to be Ready", len(u.Spec.KubernetesNodes())), Do: u.whileItRuns(u.waitNodes)},
+			step.Step{Name: "run a first pod", Do: u.whileItRuns(u.waitPod)},
 		)
 	}
 	return steps
@@ -105,19 +105,6 @@ func (u *Up) check(ctx context.Context) error {
 	return u.take(l)
 }
 
-func (u *Up) checkKubeconfig() error {
-	if u.KubeconfigFile.Path == "" {
-		return nil
-	}
-	if err := u.KubeconfigFile.Check(); err != nil {
-		return &cluster.Problem{
-			What: "cannot merge the cluster into your kubeconfig", Err: err,
-			Do: "name another one with KUBECONFIG=FILE, or add --no-kubeconfig: kuorum kubectl needs none", Exit: cluster.ExitRefused,
-		}
-	}
-	return nil
-}
-
 // take locks the lab, unless a directory of somebody else's is in its place: with the lock beside it down would remove that.
 func (u *Up) take(l *Lab) error {
 	files, _ := os.ReadDir(l.dir) // as a rule there is none
@@ -138,27 +125,25 @@ func (u *Up) take(l *Lab) error {
 // lockVerb keeps two of up and down from working on one lab at a time.
 func lockVerb(l *Lab) (*os.File, error) {
 	busy, err := lock(l.dir + verbLock)
-	if errors.Is(err, syscall.EWOULDBLOCK) {
-		return nil, &cluster.Problem{
-			What: fmt.Sprintf("another kuorum is working on lab %q", l.Name),
-			Why:  "an up or down of it has not ended yet",
-			Do:   "wait for it, or end it with ^C, then try again",
-		}
-	}
-	return busy, err
+	return busy, l.busyIf(err)
 }
 
 // Busy is nil unless an up or down of that lab is under way.
 func (s Store) Busy(name string) error {
 	l := s.lab(name)
-	if _, err := os.Stat(l.dir + verbLock); errors.Is(err, fs.ErrNotExist) {
-		return nil // taking the lock would make the file
-	}
-	held, err := lockVerb(l)
-	if err != nil {
+	return l.busyIf(vacant(l.dir + verbLock))
+}
+
+// busyIf says in users' words that somebody holds the verbLock. Other errors stay as they are.
+func (l *Lab) busyIf(err error) error {
+	if !errors.Is(err, syscall.EWOULDBLOCK) {
 		return err
 	}
-	return held.Close()
+	return &cluster.Problem{
+		What: fmt.Sprintf("another kuorum is working on lab %q", l.Name),
+		Why:  "an up or down of it has not ended yet",
+		Do:   "wait for it, or end it with ^C, then try again",
+	}
 }
 
 func (u *Up) unpack(ctx context.Context) (err error) {

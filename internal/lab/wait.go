@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"kuorum/internal/cluster"
@@ -19,6 +20,31 @@ const (
 	pollAPI = 100 * time.Millisecond // how often a waiting `up` looks at the API
 	askAPI  = 5 * time.Second        // the longest that one look may take
 )
+
+// whileItRuns is Lab.whileItRuns as a step: there is no lab yet when those are listed.
+func (u *Up) whileItRuns(wait func(context.Context) error) func(context.Context) error {
+	return func(ctx context.Context) error { return u.lab.whileItRuns(ctx, wait) }
+}
+
+// whileItRuns ends a wait, and says why, when the lab's process has ended.
+func (l *Lab) whileItRuns(ctx context.Context, wait func(context.Context) error) error {
+	ctx, cancel := context.WithCancel(ctx)
+	var watch sync.WaitGroup
+	watch.Go(func() {
+		_ = poll(ctx, pollAPI, l.gone) // it fails when the wait is over
+		cancel()
+	})
+	err := wait(ctx)
+	cancel()
+	watch.Wait()
+	if err == nil || l.gone() != nil {
+		return err
+	}
+	return &cluster.Problem{
+		What: fmt.Sprintf("the process of lab %q has ended, and its machines with it", l.Name), Log: l.path("lab.log"),
+		Do: "kuorum up " + l.Name,
+	}
+}
 
 func (u *Up) waitAPI(ctx context.Context) error {
 	api, err := kubeapi.New(u.lab.Kubeconfig(), askAPI)
@@ -266,6 +292,10 @@ func (l *Lab) late(ctx context.Context, what string, err error) error {
 // WaitReady blocks until every component of the machine is ready. It does not
 // wait for a node whose machine has another address: that starts nothing.
 func (l *Lab) WaitReady(ctx context.Context, name string) error {
+	return l.whileItRuns(ctx, func(ctx context.Context) error { return l.waitReady(ctx, name) })
+}
+
+func (l *Lab) waitReady(ctx context.Context, name string) error {
 	var astray *cluster.NodeStatus
 	err := poll(ctx, 250*time.Millisecond, func() error {
 		status, err := l.statusAsking(ctx, name)
