@@ -220,7 +220,8 @@ var errLate = errors.New("no answer to a ping")
 // same, to learn from it, so the connection is given up then.
 func (p *probe) ping(ctx context.Context) error {
 	most := slowness * time.Duration(p.cfg.Timeout)
-	asking, cancel := context.WithTimeout(ctx, most)
+	asking, cancel := context.WithTimeout(context.WithoutCancel(ctx), most)
+	defer context.AfterFunc(ctx, cancel)() // a late answer outlives its check
 	conn, raw, start := p.conn, p.raw, time.Now()
 	answer := make(chan error, 1)
 	var cut atomic.Bool

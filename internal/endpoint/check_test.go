@@ -376,7 +376,9 @@ func TestProbeLearnsFromLateAnswers(t *testing.T) {
 	defer p.close()
 	eventually(t, "it answers", func() bool { return p.check(t.Context()).verdict == ready })
 	s.freeze()
-	if r := p.check(t.Context()); r.verdict != lost {
+	ctx, end := context.WithCancel(t.Context()) // that of a check of the own machine's server ends with it
+	r := p.check(ctx)
+	if end(); r.verdict != lost {
 		t.Fatalf("result is %+v", r)
 	}
 	s.thaw()

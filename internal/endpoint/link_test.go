@@ -154,3 +154,16 @@ func TestCheckForReadinessCountsAsAQuestion(t *testing.T) {
 		})
 	}
 }
+
+// TestPingEndsNoDoubt: one may be under way as a question out of turn fails, and says nothing of readiness.
+func TestPingEndsNoDoubt(t *testing.T) {
+	m := newMember(Backend{})
+	m.state, m.works = Healthy, time.Now()
+	m.doubt()
+	if m.note(result{verdict: ready, works: m.works}, moment{}); !m.suspect {
+		t.Error("it gets clients again, and the next check is a ping too")
+	}
+	if m.note(result{verdict: ready, works: m.works.Add(time.Second)}, moment{}); m.suspect {
+		t.Error("it is passed over, though it has said that it is ready")
+	}
+}

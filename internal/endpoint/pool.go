@@ -74,7 +74,7 @@ type member struct {
 	latest  atomic.Pointer[link] // whose client was the last to say something; it may be closed
 
 	health
-	suspect bool      // a connect, or a question out of turn, failed since the last check
+	suspect bool      // a connect, or a question out of turn, failed since the last check that was more than a ping
 	still   bool      // the last check has seen its process stand still
 	idle    bool      // clients have waited in vain, and it has done no work since
 	ailing  bool      // it says that it does not work; ill may not count yet
@@ -237,7 +237,8 @@ func (p *pool) apply(m *member, r result, now time.Time) []event {
 
 // note keeps what a check has found out, which ended at that moment.
 func (m *member) note(r result, judged moment) {
-	m.judged, m.suspect, m.latency, m.problem = judged, false, r.latency, ""
+	pinged := r.verdict == ready && !r.works.After(m.works) // so it began before any doubt
+	m.judged, m.suspect, m.latency, m.problem = judged, m.suspect && pinged, r.latency, ""
 	m.still = errors.Is(r.err, errStill)
 	if r.err != nil {
 		m.problem = r.err.Error()
@@ -250,7 +251,7 @@ func (m *member) note(r result, judged moment) {
 	}
 	switch r.verdict {
 	case ready:
-		if r.works.After(m.works) {
+		if !pinged {
 			m.poll.Asked()
 		}
 		m.heard, m.alive, m.works = r.begun, r.begun, r.works

@@ -314,7 +314,7 @@ func TestSuspectIsCheckedOnceAndPassedOver(t *testing.T) {
 	}
 	// Nothing but a check clears it.
 	broken = false
-	p.record(t.Context(), p.members[0], result{verdict: ready})
+	p.record(t.Context(), p.members[0], judged(ready))
 	if _, err := p.connect(t.Context(), dial); err != nil {
 		t.Fatal(err)
 	}
