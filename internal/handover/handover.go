@@ -33,6 +33,8 @@ const (
 	wait = 5 * time.Second
 	// interval is between two looks of Tick.
 	interval = 500 * time.Millisecond
+	// longestRetry is between two tries to remove what cannot be.
+	longestRetry = time.Minute
 	// loadLimit bounds one run of nft.
 	loadLimit = 2 * time.Second
 )
@@ -66,6 +68,8 @@ type Side struct {
 	offered bool       // it is being handed over: who gives it up stays
 	stays   bool       // for the connections that it has
 	stale   bool       // what kept connections alive here is still to be removed
+	failed  time.Time  // since when that fails; zero: it has not
+	retry   time.Time  // when it is tried again
 	from    netip.Addr // for whom it passes packets on; or not valid
 	asked   time.Time  // when that began
 	came    time.Time  // when the address came from there; zero: it has not
@@ -195,7 +199,7 @@ func (s *Side) Take() error {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.holds = true
+	s.holds, s.retry = true, time.Time{} // rules that are left would hide the address
 	s.leave()
 	return nil
 }
@@ -265,7 +269,8 @@ func (s *Side) Leave() {
 // address does not wait for it.
 func (s *Side) leave() {
 	if s.stays {
-		s.stays, s.stale, s.next = false, true, time.Time{}
+		s.stays, s.stale = false, true
+		s.next, s.failed, s.retry = time.Time{}, time.Time{}, time.Time{}
 	}
 }
 
@@ -277,7 +282,7 @@ func (s *Side) Tick(now time.Time, done bool) (over bool) {
 	if !s.due(now) {
 		return false
 	}
-	s.tidy()
+	s.tidy(now)
 	return s.endPassing(now, done)
 }
 
@@ -292,26 +297,35 @@ func (s *Side) due(now time.Time) bool {
 	return true
 }
 
-// tidy removes what kept connections alive here, if that is still there.
-func (s *Side) tidy() {
+// tidy removes what kept connections alive here, if that is still there. What fails is tried at ever longer intervals: a kernel
+// that has no rules for ARP refuses for good.
+func (s *Side) tidy(now time.Time) {
 	s.silence.Lock()
 	defer s.silence.Unlock()
-	if !s.isStale() {
+	if !s.isStale(now) {
 		return
 	}
-	if err := s.unstay(); err != nil {
+	err := s.unstay()
+	if s.noteTidied(now, err) {
 		s.log.Warn("cannot remove what kept connections with the virtual IP alive, will try again", "error", err)
-		return
 	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.stale = false
 }
 
-func (s *Side) isStale() bool {
+func (s *Side) isStale(now time.Time) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.stale
+	return s.stale && !now.Before(s.retry)
+}
+
+// noteTidied tells whether err is the first in a row.
+func (s *Side) noteTidied(now time.Time, err error) (first bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.stale = err != nil; s.stale && s.failed.IsZero() {
+		s.failed, first = now, true
+	}
+	s.retry = now.Add(min(now.Sub(s.failed), longestRetry))
+	return first
 }
 
 // unstay removes the route first: until then nobody must find the address here.

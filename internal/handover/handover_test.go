@@ -366,3 +366,26 @@ func TestOwnOnce(t *testing.T) {
 		t.Errorf("no %q in\n%s", want, loaded)
 	}
 }
+
+// TestKernelWithoutRulesForARP can never remove them, which is not tried twice a second for ever. After a move it is tried at once.
+func TestKernelWithoutRulesForARP(t *testing.T) {
+	s, k := newSide()
+	var log strings.Builder
+	s.stale, s.log, k.failing = true, slog.New(slog.NewTextHandler(&log, nil)), "rules: delete arp delete inet"
+	now := start
+	for ; now.Sub(start) < time.Hour; now = now.Add(interval) {
+		s.Tick(now, false)
+	}
+	if tries, warnings := len(k.since()), strings.Count(log.String(), "\n"); tries < 60 || tries > 70 || warnings != 1 {
+		t.Errorf("%d tries in an hour, and %d warnings", tries, warnings)
+	}
+	_ = s.Take()
+	s.Tick(now, false)
+	k.expect(t, "take", "unroute")
+	s.Offer()
+	_ = s.GiveUp()
+	s.Leave()
+	k.since()
+	s.Tick(now, false)
+	k.expect(t, "unroute")
+}
