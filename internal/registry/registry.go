@@ -57,11 +57,23 @@ type via struct {
 
 // RoundTrip implements http.RoundTripper.
 func (v via) RoundTrip(req *http.Request) (*http.Response, error) {
+	registry, _ := req.Context().Value(registryKey{}).(string)
+	req = req.WithContext(context.WithValue(req.Context(), asked{}, &asked{registry: registry, proxy: v.proxyOf(req)}))
 	resp, err := v.far.RoundTrip(req)
 	if !errors.Is(err, errOwn) || req.Response != nil && !local(req.URL.Hostname()) { // a redirect to a name: whose it is may have changed
 		return resp, err
 	}
 	return v.own.RoundTrip(req)
+}
+
+// proxyOf is the one that the request goes by, with its port; empty: none. That of a redirect need not be the registry's.
+func (v via) proxyOf(req *http.Request) string {
+	proxy, err := v.far.Proxy(req)
+	if err != nil || proxy == nil {
+		return ""
+	}
+	port := map[string]string{"http": "80", "https": "443", "socks5": "1080", "socks5h": "1080"}[proxy.Scheme]
+	return net.JoinHostPort(proxy.Hostname(), cmp.Or(proxy.Port(), port))
 }
 
 // local tells whether a host is this computer by whatever names are looked up.
@@ -70,7 +82,10 @@ func local(host string) bool {
 	return host == "localhost" || err == nil && a.IsLoopback()
 }
 
-// asked is a request's registry, and the proxy with its port that leads there. It is its own key in a context.
+// registryKey is, in a context, that of the host whose image is wanted.
+type registryKey struct{}
+
+// asked is a request's registry, and its proxy. It is its own key in a context.
 type asked struct{ registry, proxy string }
 
 // errOwn is why this computer is not asked.
@@ -126,7 +141,7 @@ func (r *Relay) ServeHTTP(w http.ResponseWriter, req *http.Request) {
 	}
 	ctx, giveUp := context.WithCancelCause(req.Context())
 	defer giveUp(nil)
-	ctx = context.WithValue(ctx, asked{}, wayTo(from))
+	ctx = context.WithValue(ctx, registryKey{}, (&url.URL{Host: from.RegistryStr()}).Hostname())
 	late := time.AfterFunc(patience, func() { giveUp(errSilent) })
 	answer, err := r.ask(req.WithContext(ctx), from.Repo(match[1]))
 	late.Stop()
@@ -140,16 +155,6 @@ func (r *Relay) ServeHTTP(w http.ResponseWriter, req *http.Request) {
 	}
 	defer answer.Body.Close()
 	pass(w, answer)
-}
-
-func wayTo(from name.Registry) *asked {
-	to := &url.URL{Scheme: from.Scheme(), Host: from.RegistryStr()}
-	way := &asked{registry: to.Hostname()}
-	if proxy, err := http.ProxyFromEnvironment(&http.Request{URL: to}); err == nil && proxy != nil {
-		port := map[string]string{"http": "80", "https": "443", "socks5": "1080", "socks5h": "1080"}[proxy.Scheme]
-		way.proxy = net.JoinHostPort(proxy.Hostname(), cmp.Or(proxy.Port(), port))
-	}
-	return way
 }
 
 func hostOf(address string) string {

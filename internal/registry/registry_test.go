@@ -9,6 +9,7 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"net/url"
 	"os"
 	"path/filepath"
 	"strings"
@@ -281,6 +282,32 @@ func TestRelayForgetsTheWayHome(t *testing.T) {
 			}
 		}
 		registry.Close()
+	}
+}
+
+// TestRelayTakesTheProxyOfEachRequest: a company's registry is reached without one, and keeps its blobs in a cloud. The proxy is on
+// this computer, as the end of a tunnel is.
+func TestRelayTakesTheProxyOfEachRequest(t *testing.T) {
+	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) { _, _ = io.WriteString(w, req.RequestURI) }))
+	defer proxy.Close()
+	registry := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
+		if strings.Contains(req.URL.Path, "blobs") {
+			http.Redirect(w, req, "http://cloud.invalid/blob", http.StatusFound)
+		}
+	}))
+	defer registry.Close()
+	relay := NewRelay((&net.Dialer{}).DialContext)
+	ways := relay.via.(via)
+	ways.far.Proxy = func(req *http.Request) (*url.URL, error) {
+		if req.URL.Host == "cloud.invalid" {
+			return url.Parse(proxy.URL)
+		}
+		return nil, nil //nolint:nilnil // as net/http has it
+	}
+	w := httptest.NewRecorder()
+	relay.ServeHTTP(w, httptest.NewRequest(http.MethodGet, "/v2/a/b/blobs/x?ns="+registry.Listener.Addr().String(), nil))
+	if w.Code != http.StatusOK || w.Body.String() != "http://cloud.invalid/blob" {
+		t.Errorf("%d, %s", w.Code, w.Body)
 	}
 }
 
