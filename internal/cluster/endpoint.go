@@ -8,8 +8,6 @@ import (
 	"slices"
 	"strconv"
 	"time"
-
-	"k8s.io/apimachinery/pkg/api/validate/content"
 )
 
 // EndpointType says how those who are no node of the cluster find its API.
@@ -381,7 +379,7 @@ func (v *validator) foreignEndpoint(text string) {
 		v.outside(path, host)
 		return
 	}
-	if len(content.IsDNS1123Subdomain(host)) > 0 {
+	if !isHost(host) {
 		v.refuse(path, "%s is neither an IP address nor a name such as api.example.org", quote(host))
 	}
 }

@@ -253,10 +253,11 @@ func isURL(text string, schemes ...string) bool {
 	return isHost(u.Hostname())
 }
 
-// isHost takes an IP address or a name.
+// isHost takes an IP address or a name. No name ends in a number (RFC 1123, 2.1): that is a mistyped address.
 func isHost(text string) bool {
 	_, err := netip.ParseAddr(text)
-	return err == nil || len(content.IsDNS1123Subdomain(text)) == 0
+	last := text[strings.LastIndexByte(text, '.')+1:]
+	return err == nil || len(content.IsDNS1123Subdomain(text)) == 0 && strings.Trim(last, "0123456789") != ""
 }
 
 // millis checks a duration that etcd takes as a number of milliseconds.
