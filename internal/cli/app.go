@@ -57,6 +57,9 @@ func (a *app) command() *cobra.Command {
 			if f := cmd.Root().PersistentFlags().Lookup("cluster"); f.Changed && a.cluster == "" {
 				return refuseArguments(cmd, errors.New("--cluster is empty: name a cluster, or leave it out"))
 			}
+			if f := cmd.Flags().Lookup("file"); f != nil && f.Changed && f.Value.String() == "" {
+				return refuseArguments(cmd, errors.New("--file is empty: name a file, or leave it out"))
+			}
 			return nil
 		},
 	}
@@ -100,8 +103,8 @@ func group(root *cobra.Command, id string, commands ...*cobra.Command) {
 func refuseBadArguments(cmd *cobra.Command) {
 	if check := cmd.Args; check != nil {
 		cmd.Args = func(cmd *cobra.Command, args []string) error {
-			if !cmd.DisableFlagParsing && len(args) > 0 && args[0] == "" { // a variable that the shell does not know
-				return refuseArguments(cmd, errors.New("the first argument is empty: name something, or leave it out"))
+			if slices.Contains(ownArguments(cmd, args), "") { // a variable that the shell does not know
+				return refuseArguments(cmd, errors.New("an argument is empty: name something, or leave it out"))
 			}
 			switch err := check(cmd, args); {
 			case err == nil:
@@ -119,6 +122,17 @@ func refuseBadArguments(cmd *cobra.Command) {
 	for _, sub := range cmd.Commands() {
 		refuseBadArguments(sub)
 	}
+}
+
+// ownArguments are those that are not handed on to another program.
+func ownArguments(cmd *cobra.Command, args []string) []string {
+	if cmd.DisableFlagParsing {
+		return nil
+	}
+	if dash := cmd.ArgsLenAtDash(); dash > 0 {
+		return args[:dash]
+	}
+	return args
 }
 
 // unknownCommand names the commands below parent that were perhaps meant.

@@ -323,11 +323,25 @@ func TestUnknownOutput(t *testing.T) {
 
 // TestEmptyNames: a variable that the shell does not know must not choose a cluster.
 func TestEmptyNames(t *testing.T) {
-	for _, args := range [][]string{{"down", ""}, {"up", ""}, {"-c", "", "down"}, {"-c", "", "kubectl", "get", "pods"}, {"lab", "stop", ""}} {
+	for _, args := range [][]string{
+		{"down", ""},
+		{"up", ""},
+		{"-c", "", "down"},
+		{"-c", "", "kubectl", "get", "pods"},
+		{"lab", "stop", ""},
+		{"up", "--dry-run", "-f", ""},
+		{"config", "show", "-f", ""},
+		{"leader", "move", "etcd", ""},
+	} {
 		a, _, _ := testApp(t, map[string]string{"KUORUM_STATE": t.TempDir(), "KUORUM_CLUSTER": "shop"})
 		root := a.command()
 		root.SetArgs(args)
 		if err := root.Execute(); exitOf(err) != cluster.ExitUsage || !strings.Contains(err.Error(), "is empty") {
+			t.Errorf("%q: %v", args, err)
+		}
+	}
+	for _, args := range [][]string{{"--node", "", "rm", "-af"}, {"--node=", "rm", "-af"}} {
+		if _, _, err := takeNode(args); exitOf(err) != cluster.ExitUsage {
 			t.Errorf("%q: %v", args, err)
 		}
 	}

@@ -250,7 +250,12 @@ func (a *app) labConsole() *cobra.Command {
 		Short: "A shell on a machine, or one command there",
 		Example: `  kuorum lab console cp1
   kuorum lab console cp1 -- ip route`,
-		Args:              cobra.MinimumNArgs(1),
+		Args: cobra.MatchAll(cobra.MinimumNArgs(1), func(cmd *cobra.Command, args []string) error {
+			if dash := cmd.ArgsLenAtDash(); len(args) > 1 && (dash < 0 || dash > 1) {
+				return errors.New("put -- before the command, or kuorum takes its flags for its own")
+			}
+			return nil
+		}),
 		ValidArgsFunction: a.completeNodes,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			l, err := a.open()

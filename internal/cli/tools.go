@@ -199,7 +199,11 @@ func (a *app) etcdctl(l *lab.Lab, args []string) error {
 	status, _ := look(a.context) // whoever needs the lab to run says so
 	endpoints, best := bestFirst(component.ClientURLs(l.Nodes()), status.Machines)
 	chosen := etcdctlEnv(args, endpoints, keys)
-	if _, ours := chosen["ETCDCTL_ENDPOINTS"]; ours && isSnapshot(args) && flaw(best) != "" {
+	theirs := a.process.Env("ETCDCTL_ENDPOINTS")
+	if stranger := notAmong(endpoints, theirs); stranger != "" {
+		a.talk("warning: ETCDCTL_ENDPOINTS has %s, which is no member of lab %s\n  for its members: unset ETCDCTL_ENDPOINTS\n", stranger, l.Name)
+	}
+	if _, ours := chosen["ETCDCTL_ENDPOINTS"]; ours && theirs == "" && isSnapshot(args) && flaw(best) != "" {
 		a.talk("warning: the best member that answers is %s, %s\n  see: kuorum status\n", best.Name, flaw(best))
 	}
 	env := a.environ(chosen)
@@ -219,6 +223,16 @@ func (a *app) etcdctl(l *lab.Lab, args []string) error {
 		return err
 	}
 	return host.ExecInNetwork(pid, path, append([]string{"etcdctl"}, args...), env)
+}
+
+// notAmong is the first of a list with commas that is none of those endpoints, with its scheme or without; empty: all are.
+func notAmong(endpoints []string, list string) string {
+	for one := range strings.SplitSeq(list, ",") {
+		if !slices.Contains(endpoints, one) && !slices.Contains(endpoints, "https://"+one) {
+			return one
+		}
+	}
+	return ""
 }
 
 // bestFirst sorts the endpoints of members by byWorth, as far as machines tell of them, and returns the machine of the first.
@@ -309,12 +323,12 @@ func takeNode(args []string) (name string, rest []string, err error) {
 		return "", args, nil
 	}
 	if value, ok := strings.CutPrefix(args[0], "--node="); ok {
-		return value, args[1:], nil
+		args = append([]string{"--node", value}, args[1:]...)
 	}
 	if args[0] != "--node" {
 		return "", args, nil
 	}
-	if len(args) < 2 {
+	if len(args) < 2 || args[1] == "" {
 		return "", nil, usage("--node needs the name of a machine")
 	}
 	return args[1], args[2:], nil
