@@ -88,7 +88,7 @@ func runAgent(args []string) error {
 		return err
 	}
 	if len(args) > 2 {
-		s.system = deadly{}
+		s.system = deadly{linux{new(Handles)}}
 	}
 	ctx, cancel := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 	defer cancel()

@@ -48,11 +48,14 @@ func newSite(t *testing.T) site {
 }
 
 // running runs a supervisor; leave ends its Run, not its processes.
-func running(t *testing.T, dir string, processes []Process) (s *Supervisor, leave func()) {
+func running(t *testing.T, dir string, processes []Process, prepare ...func(*Supervisor)) (s *Supervisor, leave func()) {
 	t.Helper()
 	s, err := New(dir, slog.New(slog.NewTextHandler(t.Output(), nil)), processes)
 	if err != nil {
 		t.Fatal(err)
+	}
+	for _, do := range prepare {
+		do(s)
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	result := make(chan error, 1)
@@ -292,6 +295,33 @@ func TestNothingLeaks(t *testing.T) {
 	}
 	if left := children(t); len(left) > 0 {
 		t.Errorf("children are left: %v", left)
+	}
+}
+
+// TestSuccessorsShareHandles: an agent makes a new supervisor whenever its files change, and its components run on.
+func TestSuccessorsShareHandles(t *testing.T) {
+	st := newSite(t)
+	var handles Handles
+	succeed := func() (*Supervisor, func()) {
+		s, leave := running(t, st.dir, trio(st.journal), func(s *Supervisor) { s.Share(&handles) })
+		waitReady(t, s)
+		return s, leave
+	}
+	s, leave := succeed()
+	before := len(descriptors(t))
+	for range 5 {
+		leave()
+		s, leave = succeed()
+	}
+	if after := descriptors(t); len(after) >= before+len(s.units) {
+		t.Errorf("%d descriptors before, now %v", before, after)
+	}
+	if err := syscall.Kill(pids(s)["b"], syscall.SIGKILL); err != nil {
+		t.Fatal(err)
+	}
+	eventually(t, "b runs again", func() bool { return s.States()[1].Restarts == 1 })
+	if got := s.States()[1].LastExit; got != "signal: killed" {
+		t.Errorf("it has ended by %q", got)
 	}
 }
 

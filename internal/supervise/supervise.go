@@ -179,7 +179,7 @@ func New(dir string, log *slog.Logger, processes []Process) (*Supervisor, error)
 	if err != nil {
 		return nil, err
 	}
-	s := &Supervisor{dir: dir, log: log, system: linux{}, units: units, changed: make(chan struct{})}
+	s := &Supervisor{dir: dir, log: log, system: linux{new(Handles)}, units: units, changed: make(chan struct{})}
 	for _, u := range units {
 		u.state, u.fresh = State{Name: u.Name, Phase: PhaseWaiting, Since: time.Now()}, make(chan struct{}, 1)
 	}

@@ -1,6 +1,8 @@
 package supervise
 
 import (
+	"slices"
+	"sync"
 	"sync/atomic"
 	"syscall"
 
@@ -37,23 +39,50 @@ type system interface {
 	starved(pid int) bool
 }
 
-// linux is the real system.
-type linux struct{}
-
-func (linux) start(c host.Command) (*child, error) {
-	p, err := host.StartProcess(c)
-	if err != nil {
-		return nil, err
-	}
-	return &child{handle: p, pid: p.PID, startTime: p.StartTime}, nil
+// Handles are those of the processes that a program's supervisors have started or adopted. Each costs a thread and a descriptor
+// for as long as its process lives, and only one can learn how that has ended. The zero value is ready, for any goroutine.
+type Handles struct {
+	mu  sync.Mutex
+	all []*child
 }
 
-func (linux) adopt(pid int, startTime uint64) (*child, error) {
-	p, err := host.Adopt(pid, startTime)
+// Share has s adopt by the handles that earlier supervisors have left in h, and leave its own there. It is called before all else.
+func (s *Supervisor) Share(h *Handles) { s.system = linux{h} }
+
+// keep takes what host.StartProcess or host.Adopt returns.
+func (h *Handles) keep(p *host.Process, err error) (*child, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &child{handle: p, pid: p.PID, startTime: p.StartTime}, nil
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	c := &child{handle: p, pid: p.PID, startTime: p.StartTime}
+	h.all = append(slices.DeleteFunc(h.all, (*child).ended), c)
+	return c, nil
+}
+
+// of is nil unless that process is held, and lives.
+func (h *Handles) of(pid int, startTime uint64) handle {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	for _, c := range h.all {
+		if c.pid == pid && c.startTime == startTime && !c.ended() {
+			return c.handle
+		}
+	}
+	return nil
+}
+
+// linux is the real system.
+type linux struct{ handles *Handles }
+
+func (l linux) start(c host.Command) (*child, error) { return l.handles.keep(host.StartProcess(c)) }
+
+func (l linux) adopt(pid int, startTime uint64) (*child, error) {
+	if held := l.handles.of(pid, startTime); held != nil {
+		return &child{handle: held, pid: pid, startTime: startTime}, nil
+	}
+	return l.handles.keep(host.Adopt(pid, startTime))
 }
 
 func (linux) find(variable string) (int, uint64, error) { return host.FindLeader(variable) }
