@@ -72,7 +72,7 @@ type Agent struct {
 	conditions condition.Watch     // of its Node
 	vip        *loadbalancer.Watch // on balancers
 	loaded     map[string]string   // digests of what components read when they are told to, by their names
-	refused    bool                // some did not take their files as the agent began
+	refused    bool                // some have not got their files, or did not take them
 
 	adopting, renewing sync.Mutex
 	withdrawing        sync.Mutex                   // no order runs the pods' hooks beside another
@@ -342,7 +342,7 @@ func (a *Agent) work(group *errgroup.Group, ctx context.Context) { //nolint:revi
 		background(group, ctx, ballast.File{Path: component.BallastFile, Log: a.options.Log}.Run)
 	}
 	if a.machine.Node.Role.RunsPods() && a.machine.Spec.ConnectsPods() {
-		group.Go(func() error { return a.keepCNI(ctx) })
+		group.Go(func() error { return a.keepCNI(ctx, component.SubnetFile, cniFile) })
 		background(group, ctx, func(ctx context.Context) { a.retry(ctx, "keep NetworkPolicies", a.keepPolicies) })
 		background(group, ctx, attachment.New(filepath.Join(a.options.Bundle, "bin"), component.AddressesDir, component.UnfinishedDir, a.options.Log).Run)
 	}

@@ -293,14 +293,15 @@ func checkFile(command []string, f component.File) (said []byte, err error) {
 
 // rewrite writes the files of a component, and has its program read them again if it must
 // be told to. Files that it would not take do not take the place of those that it has.
-func (a *Agent) rewrite(c component.Component) error {
+func (a *Agent) rewrite(c component.Component) (err error) {
+	defer func() { a.refused = a.refused || err != nil }()
 	if c.Reload.Signal == 0 {
 		return a.writeOrKeep(c)
 	}
 	if a.loaded[c.Name] == c.Loaded() {
 		return nil
 	}
-	err := judge(c)
+	err = judge(c)
 	a.refused = a.refused || err != nil
 	if err != nil && a.supervisor != nil {
 		return err

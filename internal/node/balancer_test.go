@@ -369,6 +369,15 @@ func TestAgentBeginsWithAnOlderFile(t *testing.T) {
 	}
 }
 
+// TestFilesAreTriedUntilTheyAreWritten: cluster.yaml is no other at the second try, and only this says that there is more to do.
+func TestFilesAreTriedUntilTheyAreWritten(t *testing.T) {
+	a := &Agent{supervisor: &supervise.Supervisor{}}
+	err := a.rewrite(component.Component{Name: "endpoint", Files: []component.File{{Path: t.TempDir(), Mode: 0o600, Reread: true}}})
+	if err == nil || !a.refused {
+		t.Errorf("%v; is tried again: %v", err, a.refused)
+	}
+}
+
 // ownNetwork gives the test's goroutine a network of its own, for good.
 func ownNetwork(t *testing.T) {
 	t.Helper()

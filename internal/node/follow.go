@@ -309,13 +309,9 @@ func (a *Agent) takeTurns(ctx context.Context) {
 		}
 		waits := a.waitsFor(ctx, register)
 		if waits == "" {
-			a.options.Log.Info("it is this node's turn to replace what is outdated")
-			if err := a.takeTurn(); err != nil {
-				a.options.Log.Error("cannot replace what is outdated", "error", err)
-				continue
-			}
-			a.yieldOutdated(ctx, *a.stale.Load()...)
-			a.makeWay(ctx)
+			waits = a.useTurn(ctx, register, a.takeTurn)
+		}
+		if waits == "" {
 			return
 		}
 		if waits != last {

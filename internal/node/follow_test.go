@@ -242,6 +242,22 @@ func TestChangeIsTriedAgain(t *testing.T) {
 	}
 }
 
+// TestTurnOfNoUseIsGivenBack: a node with a full disk would keep all others from theirs.
+func TestTurnOfNoUseIsGivenBack(t *testing.T) {
+	t.Parallel()
+	a := newRoutes(t).agent
+	register := a.server.members.Register
+	if mine, err := register.TakeTurn(t.Context(), a.machine.Node.Name); err != nil || !mine {
+		t.Fatal("it does not get the turn:", err)
+	}
+	if waits := a.useTurn(t.Context(), register, func() error { return os.ErrPermission }); waits != os.ErrPermission.Error() {
+		t.Errorf("it waits for %q", waits)
+	}
+	if theirs, err := register.TakeTurn(t.Context(), "cp2"); err != nil || !theirs {
+		t.Error("another does not get the turn:", err)
+	}
+}
+
 // TestStartedBy: an agent that starts again knows by which cluster.yaml its
 // components run, and takes it for nobody else's.
 func TestStartedBy(t *testing.T) {

@@ -17,6 +17,7 @@ import (
 	"kuorum/internal/host"
 	"kuorum/internal/membership"
 	"kuorum/internal/podnet"
+	"kuorum/internal/supervise"
 )
 
 // lookEvery is how often a machine that is no node looks whether it has become
@@ -70,6 +71,7 @@ func Run(ctx context.Context, options Options) error {
 	api := newAPI(component.EtcDir, options.Log)
 	defer func() { _ = api.Close() }()
 	var present atomic.Pointer[Agent]
+	var handles supervise.Handles
 	pinging, done := context.WithCancel(context.WithoutCancel(ctx)) // components may be stopping after that
 	defer done()
 	go options.Pinger.Run(pinging, options.Log, func() { present.Load().awaitSupervisor() })
@@ -85,6 +87,7 @@ func Run(ctx context.Context, options Options) error {
 		if err != nil {
 			return err
 		}
+		a.supervisor.Share(&handles)
 		present.Store(a)
 		err = a.Run(ctx)
 		options.struck = errors.Is(err, errStruck) // not of the node that this machine may be next
@@ -110,6 +113,18 @@ func Run(ctx context.Context, options Options) error {
 		}
 	}
 	return nil
+}
+
+// useTurn ends the agent once prepare has succeeded. Else the others may have their turns, and it returns why this one waits.
+func (a *Agent) useTurn(ctx context.Context, register *membership.Register, prepare func() error) (waits string) {
+	if err := prepare(); err != nil {
+		a.giveBack(ctx, register)
+		return err.Error()
+	}
+	a.options.Log.Info("it is this node's turn to replace what is outdated")
+	a.yieldOutdated(ctx, *a.stale.Load()...)
+	a.makeWay(ctx)
+	return ""
 }
 
 // awaitSupervisor blocks while that is locked, and so starts no component again. a may be nil.

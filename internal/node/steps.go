@@ -117,23 +117,20 @@ func (a *Agent) importImages(ctx context.Context) error {
 // keepCNI writes the pods' network configuration as soon as flannel knows the
 // node's range, for which pods wait, and puts it back within seconds when
 // somebody changes it.
-func (a *Agent) keepCNI(ctx context.Context) error {
-	tick := time.NewTicker(100 * time.Millisecond)
-	defer tick.Stop()
-	for written := false; ; {
-		err := writeCNI(component.SubnetFile, cniFile, a.machine.Spec.Spec.Network.LoadBalancers.Addresses...)
-		if err == nil && !written {
-			written = true
-			tick.Reset(5 * time.Second)
+func (a *Agent) keepCNI(ctx context.Context, subnetFile, path string) error {
+	for said, wait := "", 100*time.Millisecond; ; {
+		err := writeCNI(subnetFile, path, a.machine.Spec.Spec.Network.LoadBalancers.Addresses...)
+		switch outcome := fmt.Sprint(err); {
+		case outcome == said || errors.Is(err, fs.ErrNotExist):
+		case err == nil:
+			said, wait = outcome, 5*time.Second
 			a.options.Log.Info("done", "step", "configure pod network")
-		}
-		if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		default:
+			said = outcome
 			a.options.Log.Warn("cannot configure the pod network", "error", err)
 		}
-		select {
-		case <-ctx.Done():
+		if !pause.For(ctx, wait) {
 			return nil
-		case <-tick.C:
 		}
 	}
 }

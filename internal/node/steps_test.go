@@ -1,11 +1,16 @@
 package node
 
 import (
+	"context"
 	"errors"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"kuorum/internal/addresspool"
 	"kuorum/internal/cluster"
@@ -96,4 +101,18 @@ func TestDiskWithLeastRoom(t *testing.T) {
 	if d := diskStatus(own, "/proc", beside); d.Dir != "/proc" || d.FreeBytes != 0 {
 		t.Errorf("with two: %+v", d)
 	}
+}
+
+// TestLastingTroubleWithCNIIsToldOnce: ten times a second would leave nothing else in the log.
+func TestLastingTroubleWithCNIIsToldOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var log strings.Builder
+		a := &Agent{options: Options{Log: slog.New(slog.NewTextHandler(&log, nil))}, machine: component.Machine{Spec: &cluster.Spec{}}}
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		noFile := t.TempDir()
+		if err := a.keepCNI(ctx, noFile, noFile); err != nil || strings.Count(log.String(), "\n") != 1 {
+			t.Errorf("%v, and it says:\n%.500s", err, log.String())
+		}
+	})
 }
