@@ -57,8 +57,19 @@ type options struct {
 	inside      bool // the lab's network, where this program runs itself once the lab is up
 }
 
+// untilEnded ends when somebody wants the run to, or its terminal has gone. That nobody reads what it says ends nothing: a ^C ends tee
+// too, and there is a lab to remove.
+func untilEnded() (context.Context, context.CancelFunc) {
+	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
+	ends := []os.Signal{os.Interrupt, syscall.SIGTERM}
+	if !signal.Ignored(syscall.SIGHUP) { // as under nohup
+		ends = append(ends, syscall.SIGHUP)
+	}
+	return signal.NotifyContext(context.Background(), ends...)
+}
+
 func main() {
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	ctx, stop := untilEnded()
 	var o options
 	flag.StringVar(&o.focus, "focus", "", "specs whose names this regular expression matches: those marked [Conformance], unless you say so")
 	flag.StringVar(&o.skip, "skip", "", "but those that this one matches")
@@ -165,8 +176,8 @@ func runApart(ctx context.Context, p place, o options) (err error) {
 		return err
 	}
 	defer func() {
-		if gone := p.kuorum(context.WithoutCancel(ctx), "down", labName); gone != nil {
-			err = errors.Join(err, fmt.Errorf("%w: its machines may run; KUORUM_STATE=%s kuorum down %s", gone, state, labName))
+		if said, gone := p.program(context.WithoutCancel(ctx), "down", labName).CombinedOutput(); gone != nil { // our own output may be closed
+			err = errors.Join(err, fmt.Errorf("%s%w: its machines may run; KUORUM_STATE=%s kuorum down %s", said, gone, state, labName))
 			return
 		}
 		err = errors.Join(err, os.RemoveAll(state))
@@ -176,7 +187,7 @@ func runApart(ctx context.Context, p place, o options) (err error) {
 
 // runInLab brings the lab up, and runs the suite in its network.
 func (p place) runInLab(ctx context.Context, o options) error {
-	file := filepath.Join(p.dir, "cluster.yaml")
+	file := filepath.Join(p.dir, p.kind+".yaml")
 	if err := os.WriteFile(file, []byte(spec+o.machines+"\n"), 0o644); err != nil {
 		return err
 	}
@@ -256,11 +267,12 @@ type place struct {
 	top, module  string
 	dir          string // build/conformance
 	bin, results string // below dir
+	kind         string // of the run: the name of its first results
 }
 
 func newPlace(results string) (place, error) {
 	top, err := os.Getwd()
-	p := place{top: top, module: filepath.Join(top, "test", "conformance"), dir: filepath.Join(top, "build", "conformance")}
+	p := place{kind: results, top: top, module: filepath.Join(top, "test", "conformance"), dir: filepath.Join(top, "build", "conformance")}
 	p.bin, p.results = filepath.Join(p.dir, "bin"), filepath.Join(p.dir, results)
 	if _, missing := os.Stat(p.module); missing != nil {
 		return p, errors.New("run me in the top directory of the source: make conformance")

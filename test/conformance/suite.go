@@ -173,8 +173,9 @@ func processorTime() time.Duration {
 	return time.Duration(user+nice+system+irq+soft) * tick
 }
 
-// kubeconfig is the file by which the API is reached from inside the lab's network.
-func (p place) kubeconfig() string { return filepath.Join(p.dir, "kubeconfig") }
+// kubeconfig is the file by which the API is reached from inside the lab's network. The suite reads it for each spec, and make smoke
+// may run meanwhile, with another lab. It is not among the results, which people pass on.
+func (p place) kubeconfig() string { return filepath.Join(p.dir, p.kind+".kubeconfig") }
 
 // writeKubeconfig is the lab's, but for the address: where clients of a cluster find it, not where
 // this host does.
