@@ -47,12 +47,13 @@ func (s system) title() string { return s.name }
 func systems() []system {
 	const quick = "  etcd: {heartbeat: 20ms, electionTimeout: 200ms}\n"
 	const ours, theirs = "198.18.0.254:6443", "198.18.0.253:8443"
+	const foreign = "  endpoint: {type: address, address: \"" + theirs + "\"}\n" // API servers stop as with kubeadm, see ADR 0084
 	return []system{
 		{name: "kuorum", spec: quick, vip: ours},
 		{name: "service", spec: quick, vip: ours, service: "10.96.0.1:443"},
 		{name: "worker", spec: quick + "  workers: 1\n", vip: ours, service: "10.96.0.1:443", worker: "w1"},
-		{name: "guide", spec: "  endpoint: {type: local}\n", vip: theirs, peer: &peer{haproxy: guideHAProxy, keepalived: guideKeepalived}},
-		{name: "tuned", spec: quick + "  endpoint: {type: local}\n", vip: theirs, peer: &peer{haproxy: tunedHAProxy, keepalived: tunedKeepalived}},
+		{name: "guide", spec: foreign, vip: theirs, peer: &peer{haproxy: guideHAProxy, keepalived: guideKeepalived}},
+		{name: "tuned", spec: quick + foreign, vip: theirs, peer: &peer{haproxy: tunedHAProxy, keepalived: tunedKeepalived}},
 	}
 }
 

@@ -24,12 +24,17 @@ func apiserver(m Machine) Component {
 	if s.HasMember(m.Node) {
 		after, group = []string{"etcd"}, 0
 	}
+	args := slices.Concat(apiserverArgs(m), tolerations(s.Spec.Kubernetes.NodeLifecycle), featureGates(m))
+	delay := shutdownDelay(s.Spec.Endpoint)
+	if delay > 0 {
+		args = append(args, "--shutdown-delay-duration="+delay.String())
+	}
 	return Component{
 		Name:  "kube-apiserver",
 		Path:  m.bin("kube-apiserver"),
 		Nice:  beforePods,
 		Group: group,
-		Args:  slices.Concat(apiserverArgs(m), tolerations(s.Spec.Kubernetes.NodeLifecycle), featureGates(m)),
+		Args:  args,
 		Heap:  roomyHeap(),
 		After: after,
 		// Etcd waits 7 s for the watches of an API server before it ends.
@@ -44,10 +49,19 @@ func apiserver(m Machine) Component {
 		// Priority and fairness lets this path pass its queues, but none below it.
 		Live:       httpsReady(httpsURL(m.Node.Address, PortAPIServer)+"/livez?exclude=etcd", pki("ca.crt")),
 		HangsAfter: longSilence,
-		// It takes no new requests meanwhile, and mostly ends within 1.5 s. Who has connected as it
+		// After the delay it takes no new requests, and mostly ends within 1.5 s. Who has connected as it
 		// stopped is told to try again until it ends, and keeps it from ending.
-		StopTimeout: 3 * time.Second,
+		StopTimeout: delay + 3*time.Second,
 	}
+}
+
+// shutdownDelay is for how long an API server that is told to end serves on, and says at /readyz that it will not: our balancers
+// lead no new clients to it by then. Others would close the connections that it has, before it has told their clients to go (ADR 0084).
+func shutdownDelay(e cluster.Endpoint) time.Duration {
+	if e.Type == cluster.EndpointHAProxy || e.Type == cluster.EndpointAddress {
+		return 0
+	}
+	return 500 * time.Millisecond
 }
 
 func apiserverArgs(m Machine) []string {

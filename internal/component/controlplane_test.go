@@ -77,3 +77,16 @@ func TestPlannedStopReleasesTheLease(t *testing.T) {
 		}
 	}
 }
+
+// TestShutdownDelay: a balancer of somebody else's would close the connections of a server that is not ready, before that has sent GOAWAY.
+func TestShutdownDelay(t *testing.T) {
+	m := testMachine(t, "cp1")
+	for kind, want := range map[cluster.EndpointType]bool{
+		cluster.EndpointVIP: true, cluster.EndpointLocal: true, cluster.EndpointHAProxy: false, cluster.EndpointAddress: false,
+	} {
+		m.Spec.Spec.Endpoint.Type = kind
+		if c := apiserver(m); slices.Contains(c.Args, "--shutdown-delay-duration=500ms") != want || (c.StopTimeout > 3*time.Second) != want {
+			t.Errorf("with the endpoint %s it has %v to end, and %q", kind, c.StopTimeout, c.Args)
+		}
+	}
+}

@@ -3,6 +3,7 @@
 package lab_test
 
 import (
+	"bytes"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -39,6 +40,79 @@ func TestHandshakesMeetAStop(t *testing.T) {
 	if longest > 2*time.Second {
 		t.Error("its balancer should have sent it elsewhere within 2 s")
 	}
+}
+
+// TestNewClientsAvoidAStop: an API server that is told to end says so at /readyz, and serves on for a moment. A balancer whose
+// clients use it has asked by then, and none of them meets the stop (ADR 0083, 0084).
+func TestNewClientsAvoidAStop(t *testing.T) {
+	l := threeServers(t)
+	t.Cleanup(func() { l.awaitReady(t) })
+	network := podNetwork(fmt.Sprintf("/proc/%d/ns/net", l.machine(t, "cp1").PID))
+	config := l.configIn(t, network, addressOf("cp1")+":6443")
+	// A server that is slow is asked less often, so one stop of several must do. Without the moment each meets some handshake.
+	patiently(t, 2*time.Minute, func() error {
+		l.awaitReady(t)
+		end := keepConnecting(t, config, addressOf("cp2"))
+		l.stopAPIServer(t, network, "cp2")
+		err := end()
+		t.Log("what new clients have met:", err)
+		return err
+	})
+}
+
+// keepConnecting has a new client ask once every 20 ms, whose handshake takes 0.1 s. It returns when that server has
+// answered them for longer than balancers spare one that has just started. end waits for those that have begun, and returns what has gone wrong.
+func keepConnecting(t *testing.T, config *rest.Config, server string) (end func() error) {
+	t.Helper()
+	var all sync.WaitGroup
+	var first, last atomic.Int64 // answers of that server, in ms
+	var failure atomic.Pointer[error]
+	ask := func() {
+		client := slowToShakeHands(t, config, func() { pause.For(t.Context(), 100*time.Millisecond) })
+		defer client.CloseIdleConnections()
+		if text, err := fetchAPI(client, config.Host); err != nil {
+			failure.Store(&err)
+		} else if strings.Contains(text, server+":") {
+			last.Store(time.Now().UnixMilli())
+			first.CompareAndSwap(0, last.Load())
+		}
+	}
+	going, stop := context.WithCancel(t.Context())
+	all.Go(func() {
+		for pause.For(going, 20*time.Millisecond) {
+			all.Go(ask)
+		}
+	})
+	end = func() error {
+		stop()
+		all.Wait()
+		if err := failure.Load(); err != nil {
+			return *err
+		}
+		return nil
+	}
+	t.Cleanup(func() { _ = end() })
+	eventually(t, time.Minute, func() error { // a test before this one may have had it passed over
+		if since := first.Load(); since == 0 || last.Load()-since < 3500 {
+			return fmt.Errorf("%s has not served clients for long enough", server)
+		}
+		return nil
+	})
+	return end
+}
+
+// fetchAPI returns /api, in which a server names its address.
+func fetchAPI(client *http.Client, host string) (string, error) {
+	answer, err := client.Get(host + "/api")
+	if err != nil {
+		return "", err
+	}
+	defer func() { _ = answer.Body.Close() }()
+	text, err := io.ReadAll(answer.Body)
+	if answer.StatusCode != http.StatusOK {
+		return "", fmt.Errorf("%s: %s", answer.Status, bytes.TrimSpace(text))
+	}
+	return string(text), err
 }
 
 // TestHandshakesOutliveAnAPIServer: the kernel takes connections for one that is frozen, and for one that is being
@@ -121,20 +195,26 @@ func (l *lab) stopInHandshakes(t *testing.T) []time.Duration {
 		})
 	}
 	shaking.Wait()
-	l.run(t, "fault", "stop", "cp2/kube-apiserver")
+	l.stopAPIServer(t, network, "cp2")
+	release()
+	asking.Wait()
+	return refusedFor
+}
+
+// stopAPIServer tells that of a server to end, and returns when it listens no more.
+func (l *lab) stopAPIServer(t *testing.T, from podNetwork, server string) {
+	t.Helper()
+	l.run(t, "fault", "stop", server+"/kube-apiserver")
 	eventually(t, left, func() error {
-		conn, err := network.dial(t.Context(), "tcp", addressOf("cp2")+":6444")
+		conn, err := from.dial(t.Context(), "tcp", addressOf(server)+":6444")
 		if errors.Is(err, syscall.ECONNREFUSED) {
 			return nil
 		}
 		if err == nil {
 			_ = conn.Close()
 		}
-		return errors.Join(errors.New("cp2 still listens"), err)
+		return errors.Join(fmt.Errorf("%s still listens", server), err)
 	})
-	release()
-	asking.Wait()
-	return refusedFor
 }
 
 // slowToShakeHands is a client of HTTP/2 that calls hold before its last word in each TLS handshake.
