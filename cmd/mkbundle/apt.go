@@ -48,7 +48,7 @@ func (a apt) install(ctx context.Context, packages []string) error {
 	if len(left) > 0 {
 		return a.change(ctx, packages, func(ctx context.Context) error {
 			_ = debian(ctx, "dpkg", "--configure", "--pending") // apt-get refuses to work before; it mends the rest, or says what is wrong
-			return debian(ctx, append(install, "--fix-broken")...)
+			return debian(ctx, append(install, "--fix-broken", "--no-remove")...)
 		})
 	}
 	if err := debian(ctx, append(install, "--download-only")...); err != nil {

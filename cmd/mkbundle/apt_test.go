@@ -98,7 +98,7 @@ func TestKilledInstallationIsCompleted(t *testing.T) {
 	if err := errors.Join(a.install(t.Context(), nil), a.install(t.Context(), nil)); err != nil {
 		t.Fatal(err)
 	}
-	want := []string{"apt-get update quietly", "dpkg --configure --pending quietly", "apt-get install nginx --fix-broken quietly", "systemctl disable nginx"}
+	want := []string{"apt-get update quietly", "dpkg --configure --pending quietly", "apt-get install nginx --fix-broken --no-remove quietly", "systemctl disable nginx"}
 	if diff := cmp.Diff(want, calls()); diff != "" {
 		t.Errorf("calls (-want +got):\n%s", diff)
 	}
