@@ -62,7 +62,7 @@ type options struct {
 func untilEnded() (context.Context, context.CancelFunc) {
 	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
 	ends := []os.Signal{os.Interrupt, syscall.SIGTERM}
-	if !signal.Ignored(syscall.SIGHUP) { // as under nohup
+	if !signal.Ignored(syscall.SIGHUP) { // under nohup it is, and must stay so
 		ends = append(ends, syscall.SIGHUP)
 	}
 	return signal.NotifyContext(context.Background(), ends...)
