@@ -8,7 +8,6 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
@@ -16,6 +15,7 @@ import (
 	"kuorum/internal/cluster"
 	"kuorum/internal/component"
 	"kuorum/internal/etcd"
+	"kuorum/internal/testnet"
 )
 
 const (
@@ -102,14 +102,7 @@ func (r *realEtcd) start(t *testing.T, state string, name string, members ...str
 		"--listen-client-urls="+client, "--advertise-client-urls="+client, "--listen-peer-urls="+peer, "--initial-advertise-peer-urls="+peer,
 		"--initial-cluster="+strings.Join(list, ","), "--initial-cluster-state="+state, "--initial-cluster-token=test",
 		"--heartbeat-interval=100", "--election-timeout=1000", "--unsafe-no-fsync", "--quota-backend-bytes=33554432")
-	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	if err := cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() {
-		_ = cmd.Process.Kill()
-		_ = cmd.Wait()
-	})
+	testnet.Start(t, cmd)
 }
 
 // ctl runs etcdctl on a member.

@@ -10,7 +10,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"syscall"
 	"testing"
 	"time"
 
@@ -21,6 +20,7 @@ import (
 	"kuorum/internal/keyring"
 	"kuorum/internal/membership"
 	"kuorum/internal/pki"
+	"kuorum/internal/testnet"
 )
 
 const etcdBinary = "../../build/bundle/bin/etcd"
@@ -75,10 +75,7 @@ func (e *theirEtcd) start(t *testing.T) *etcd.Client {
 		"--listen-client-urls="+e.endpoint(), "--advertise-client-urls="+e.endpoint(), "--listen-peer-urls="+peer,
 		"--initial-advertise-peer-urls="+peer, "--initial-cluster=m1="+peer, "--heartbeat-interval=20", "--election-timeout=200",
 		"--client-cert-auth", "--trusted-ca-file="+dir+"/ca.crt", "--cert-file="+dir+"/server.crt", "--key-file="+dir+"/server.key")
-	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	if err := cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
+	testnet.Start(t, cmd)
 	config, err := pki.ExternalEtcdTLS(e.given.CA, e.given.Client)
 	if err != nil {
 		t.Fatal(err)
@@ -87,7 +84,7 @@ func (e *theirEtcd) start(t *testing.T) *etcd.Client {
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { _, _, _ = client.Close(), cmd.Process.Kill(), cmd.Wait() })
+	t.Cleanup(func() { _ = client.Close() })
 	waiting, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
 	if err := poll(waiting, 20*time.Millisecond, func() error { return membership.Vacant(waiting, client) }); err != nil {

@@ -113,17 +113,13 @@ func startEtcdIn(t *testing.T, dir string) (client *etcd.Client, end func()) {
 	cmd := exec.CommandContext(context.WithoutCancel(t.Context()), etcdBinary, "--name=cp1", "--data-dir="+dir, "--unsafe-no-fsync",
 		"--listen-client-urls="+at+"2379", "--advertise-client-urls="+at+"2379", "--listen-peer-urls="+at+"2380",
 		"--initial-advertise-peer-urls="+at+"2380", "--initial-cluster=cp1="+at+"2380", "--heartbeat-interval=20", "--election-timeout=200")
-	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	if err := cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
+	testnet.Start(t, cmd)
 	client, err := etcd.Dial(etcd.Config{Endpoints: []string{at + "2379"}})
 	if err != nil {
 		t.Fatal(err)
 	}
-	end = func() { _, _ = cmd.Process.Kill(), cmd.Wait() }
-	t.Cleanup(func() { _ = client.Close(); end() })
-	return client, end
+	t.Cleanup(func() { _ = client.Close() })
+	return client, func() { testnet.End(cmd) }
 }
 
 func waitSeeded(t *testing.T, register *membership.Register, spec *cluster.Spec) {
