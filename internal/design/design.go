@@ -139,7 +139,7 @@ func plan(w wants) (core, error) {
 	c.unmet = slices.Concat(w.passed(), w.otherVoters(), c.unmet, w.enough(short))
 	c.controls = c.add(cluster.RoleWorker, c.left.spread(c.workers)) // carry has counted the room
 	c.load.Nodes = c.count(cluster.RoleServer) + c.workers
-	if c.load.Nodes > largeCluster && !c.etcdAway() && !w.large {
+	if c.load.Nodes > largeCluster && !c.etcdAway() && !w.large && w.Voters != 1 {
 		w.large = true
 		return plan(w)
 	}

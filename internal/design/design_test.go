@@ -244,6 +244,7 @@ func TestContradictions(t *testing.T) {
 		{"servers without pods, and nobody else", func(a *Answers) { a.ServersTakePods, a.Machines = no, 3 }, "wanted-workers", "the API needs all 3", 3, 1},
 		{"etcd apart on one machine", func(a *Answers) { a.Machines, a.Compliance = 1, []string{etcdApart} }, "wanted-external-etcd", "3 voters and all beside take 5 machines, and there is room for 1", 1, 0},
 		{"etcd apart on two machines", func(a *Answers) { a.Machines, a.Compliance = 2, []string{etcdApart} }, "wanted-external-etcd", "3 voters and all beside take 5 machines, and there is room for 2", 1, 0},
+		{"two voters apart on two machines", func(a *Answers) { a.Voters, a.Machines, a.Compliance = 2, 2, []string{etcdApart} }, "wanted-external-etcd", "there is room for 2", 1, 0},
 		{"one voter apart", func(a *Answers) { a.Voters, a.Endpoint, a.Compliance = 1, "haproxy", []string{etcdApart} }, "wanted-external-etcd", "one more that stops the API alone", 1, 0},
 	} {
 		t.Run(c.name, func(t *testing.T) {

@@ -314,15 +314,15 @@ func (w wants) met(c controls) bool {
 // counts are the numbers of voters to try, the smallest first. One alone is never apart from its
 // server: a second machine would stop the API as well, and buy nothing.
 func (w wants) counts() []int {
-	n := w.Voters
 	usual := []int{1, 3, 5, review.MostVoters}
-	switch {
+	if w.etcdAway() {
+		usual = usual[1:]
+	}
+	switch n := w.Voters; {
 	case n == 1 && w.asks(etcdApart):
 		return nil
-	case n == 0 && w.etcdAway():
-		return usual[1:]
 	case n == 2: // whoever asks for two wants to lose one
-		usual = usual[:2]
+		return usual[:slices.Index(usual, 3)+1]
 	case n != 0:
 		return []int{min(n-1+n%2, review.MostVoters)}
 	}
