@@ -6,6 +6,7 @@ import (
 	"crypto/x509"
 	"encoding/base64"
 	"errors"
+	"fmt"
 	"io/fs"
 	"maps"
 	"net"
@@ -360,6 +361,28 @@ func TestIPv6Cluster(t *testing.T) {
 			if !bytes.Contains(f.Data, []byte("https://[fd00:1::11]:6444")) {
 				t.Error("agent.conf does not point to the node's own API server")
 			}
+		}
+	}
+}
+
+// TestAPICertificateStaysSmall: Java takes none beyond 32 KiB. A server that has joined last is named all the same.
+func TestAPICertificateStaysSmall(t *testing.T) {
+	spec := testSpec()
+	for i := range 4996 {
+		spec.Spec.Nodes = append(spec.Spec.Nodes, cluster.Node{Name: fmt.Sprintf("w%039d", i), Role: cluster.RoleWorker, Address: fmt.Sprintf("198.19.%d.%d", i/250, 1+i%250)})
+	}
+	spec.Spec.Nodes = append(spec.Spec.Nodes, cluster.Node{Name: "cp3", Role: cluster.RoleServer, Address: "198.18.0.13"})
+	files, err := newTestSet(t).NodeFiles(spec, spec.Spec.Nodes[0], testNow)
+	if err != nil {
+		t.Fatal(err)
+	}
+	cert := certificates(t, files[slices.IndexFunc(files, func(f File) bool { return f.Path == "pki/apiserver.crt" })])[0]
+	if len(cert.Raw) > 16<<10 {
+		t.Errorf("it has %d bytes", len(cert.Raw))
+	}
+	for _, name := range []string{"cp3", "198.18.0.13", "w1"} {
+		if cert.VerifyHostname(name) != nil {
+			t.Errorf("it is not for %s", name)
 		}
 	}
 }

@@ -85,7 +85,7 @@ type Set struct {
 	// has its own.
 	External *ExternalEtcd
 	// LeafLife is how long the certificates of nodes live, which their agents
-	// renew; 0 means a year. Those of persons, which nobody renews, and of the
+	// renew; 0 means a year. So does a server's admin.conf. Others of persons, which nobody renews, and of the
 	// API balancer outside live a year whatever it is. It is a setting and no
 	// secret: Files does not hold it, and ParseSet leaves it 0.
 	LeafLife time.Duration
