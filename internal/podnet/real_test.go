@@ -22,7 +22,7 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	os.Exit(testnet.Main(m, map[string]testnet.Role{"pod": bePod, "tables": keepTables}))
+	os.Exit(testnet.Main(m, map[string]testnet.Role{"pod": bePod, "tables": keepTables, "bypasses": bypassTwice}))
 }
 
 func bePod([]string) error {
@@ -46,12 +46,48 @@ func keepTables(args []string) error {
 	if err != nil {
 		return err
 	}
-	Tables{
-		ProxyHealth: netip.MustParseAddrPort("198.18.0.1:10256"),
-		DNSService:  "10.96.0.10", DNS: "169.254.20.10", Network: network(timeout), Log: slog.New(slog.NewTextHandler(os.Stdout, nil)),
-		Restore: func() error { _, err := fmt.Println("looked"); return err },
-	}.Run(context.Background())
+	tablesOf(timeout).Run(context.Background())
 	return nil
+}
+
+func tablesOf(timeout time.Duration) *Tables {
+	return &Tables{
+		ProxyHealth: netip.MustParseAddrPort("198.18.0.1:10256"), APIService: "10.96.0.1", Balancer: netip.MustParseAddrPort("198.18.0.1:6443"),
+		DNSService: "10.96.0.10", DNS: "169.254.20.10", Network: network(timeout), Log: slog.New(slog.NewTextHandler(os.Stdout, nil)),
+		Restore: func() error { _, err := fmt.Println("looked"); return err },
+	}
+}
+
+// bypassTwice tells whether the API is led to the balancer when the first of two bypasses has ended, and at the look after the end of the second has failed.
+func bypassTwice([]string) error {
+	ctx, tables := context.Background(), tablesOf(time.Second)
+	tables.Log = slog.New(slog.DiscardHandler)
+	tell := func() error {
+		rules, err := host.Nft(ctx, "", "list", "table", "ip", "kuorum-api")
+		fmt.Println("to the balancer:", strings.Contains(rules, "dnat"))
+		return err
+	}
+	failing, fail := context.WithCancel(ctx)
+	var ends []func()
+	tables.Restore = func() error {
+		if ends != nil {
+			return tell()
+		}
+		ends = []func(){tables.Bypass(ctx), tables.Bypass(failing)}
+		ends[0]()
+		fail()
+		defer ends[1]()
+		return tell()
+	}
+	tables.Run(ctx)
+	return nil
+}
+
+func TestRealBypassesEnd(t *testing.T) {
+	t.Parallel()
+	agent := testnet.Talk(t, testnet.New(t).Machine("node", "198.18.0.1/24").Role("bypasses"))
+	hear(t, agent, "to the balancer: false")
+	hear(t, agent, "to the balancer: true")
 }
 
 func hear(t *testing.T, c *testnet.Child, want string) {

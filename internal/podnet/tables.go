@@ -9,6 +9,7 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"sync"
 	"syscall"
 	"time"
 
@@ -104,6 +105,10 @@ type Tables struct {
 	Restore func() error
 	Writers Components
 	Log     *slog.Logger
+
+	mu       sync.Mutex // also while nft runs
+	bypasses int        // that have not ended
+	rules    *ruleSet   // own, as they are to be now
 }
 
 // Components are the processes of a node by their names, as supervise.Supervisor has them.
@@ -114,18 +119,17 @@ type Components interface {
 }
 
 // Run looks at once and every few seconds until ctx ends.
-func (t Tables) Run(ctx context.Context) {
+func (t *Tables) Run(ctx context.Context) {
 	tick := time.NewTicker(lookEvery)
 	defer tick.Stop()
 	lookouts := t.lookouts()
-	own := t.own()
 	// Apart, since pods can do without them, and some kernels must.
 	connect := ruleSet{what: "spec.network.connectTimeout, which takes a kernel with CONFIG_NF_CONNTRACK_TIMEOUT", chains: connectChains(t.Network)}
 	for {
 		for _, l := range lookouts {
 			l.look(ctx, t.Log)
 		}
-		if own.keep(ctx, t.Log) {
+		if t.keepOwn(ctx, 0) {
 			t.forgetQuestions()
 		}
 		connect.keep(ctx, t.Log)
@@ -142,7 +146,7 @@ func (t Tables) Run(ctx context.Context) {
 
 // forgetQuestions is for resolvers that keep their socket, and have asked the Service kube-dns while no rule led to the DNS: conntrack would send
 // their questions nowhere for as long as they ask. kube-proxy sees to that only for Services with endpoints.
-func (t Tables) forgetQuestions() {
+func (t *Tables) forgetQuestions() {
 	service, err := netip.ParseAddr(t.DNSService)
 	if err == nil {
 		err = host.ForgetConnections(service)
@@ -160,10 +164,20 @@ type baseChain struct {
 	wants []string // rules
 }
 
-func (t Tables) own() *ruleSet {
+// keepOwn is keep for own, with so many bypasses more.
+func (t *Tables) keepOwn(ctx context.Context, bypasses int) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.bypasses += bypasses; bypasses != 0 || t.rules == nil {
+		t.rules = t.own()
+	}
+	return t.rules.keep(ctx, t.Log)
+}
+
+func (t *Tables) own() *ruleSet {
 	toDNS := []string{fmt.Sprintf("ip daddr %s meta l4proto { tcp, udp } th dport 53 dnat to %s", t.DNSService, t.DNS)}
-	toAPI := []string{"accept"} // as many rules, so that Run lets a Bypass be
-	if t.Balancer.IsValid() {
+	toAPI := []string{"accept"}
+	if t.Balancer.IsValid() && t.bypasses == 0 {
 		toAPI = []string{fmt.Sprintf("ip daddr %s tcp dport 443 dnat to %s", t.APIService, t.Balancer)}
 	}
 	return &ruleSet{what: "the DNS, the API, the loopback, VRRP, and WireGuard if there is one", chains: append(encryptedOnly(t.Network), []baseChain{
@@ -261,18 +275,16 @@ func (s *ruleSet) keep(ctx context.Context, log *slog.Logger) bool {
 // bypassPatience is short: a node that stops needs its time for etcd.
 const bypassPatience = 5 * time.Second
 
-// Bypass leaves new connections with the API to kube-proxy, since the balancer is about to stop or has no address, until end is called
-// while ctx lasts, or Run begins anew. Both wait for nft, and log what fails. t may be nil: then there are no rules.
+// Bypass leaves new connections with the API to kube-proxy, since the balancer is about to stop or has no address, until end is called,
+// once, and that of every other Bypass. Both wait for nft while ctx lasts, and log what fails: Run tries that again. t may be nil: then there are no rules.
 func (t *Tables) Bypass(ctx context.Context) (end func()) {
 	if t == nil {
 		return func() {}
 	}
-	without := *t
-	without.Balancer = netip.AddrPort{}
 	limited, cancel := context.WithTimeout(ctx, bypassPatience)
 	defer cancel()
-	without.own().keep(limited, t.Log)
-	return func() { t.own().keep(ctx, t.Log) }
+	t.keepOwn(limited, 1)
+	return func() { t.keepOwn(ctx, -1) }
 }
 
 // lookout notices that a writer has lost rules of one family.
@@ -291,7 +303,7 @@ const maxTries = 3
 
 // lookouts are for the families that pods have. kube-proxy writes all of its rules as it starts. flannel is not restarted: it would
 // wait for the API, which may be away, and its tunnel would end where it does WireGuard's part itself.
-func (t Tables) lookouts() (all []*lookout) {
+func (t *Tables) lookouts() (all []*lookout) {
 	families := []nftable.Family{nftable.IP}
 	if t.IPv6 {
 		families = append(families, nftable.IP6)
@@ -313,7 +325,7 @@ func proxyWrote(ctx context.Context, f nftable.Family) bool {
 }
 
 // flannelWrote: it writes them as it starts once it has a subnet, and would die of the signal in its first moment.
-func (t Tables) flannelWrote(context.Context, nftable.Family) bool {
+func (t *Tables) flannelWrote(context.Context, nftable.Family) bool {
 	if _, err := os.Stat(component.SubnetFile); err != nil {
 		return false
 	}
@@ -321,7 +333,7 @@ func (t Tables) flannelWrote(context.Context, nftable.Family) bool {
 	return pid != 0 && time.Since(since) > 2*time.Second
 }
 
-func (t Tables) hangUpFlannel(context.Context) error {
+func (t *Tables) hangUpFlannel(context.Context) error {
 	if pid, _ := t.Writers.Runs(flannel().name); !t.Writers.Signal(flannel().name, pid, syscall.SIGHUP) {
 		return errors.New("it does not run")
 	}
