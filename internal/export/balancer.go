@@ -84,6 +84,9 @@ func (s site) balancerPlan(n cluster.Node) loadbalancer.Plan {
 			ID: uint8(vip.ID), Interval: time.Duration(vip.Interval), //nolint:gosec // of 8 bits
 		},
 	}
+	if slices.ContainsFunc(s.Servers(), func(other cluster.Node) bool { return other.Zone != s.Servers()[0].Zone }) {
+		p.Check = 3 * max(time.Duration(s.Spec.Spec.Etcd.Heartbeat), loadbalancer.DefaultCheck) // a round trip may take a heartbeat, and a handshake takes two
+	}
 	for _, server := range s.Servers() {
 		p.Servers = append(p.Servers, loadbalancer.Server{Name: server.Name, Address: netip.AddrPortFrom(address(server.Address), component.PortAPI)})
 	}

@@ -9,12 +9,14 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/google/go-cmp/cmp"
 	"k8s.io/apimachinery/pkg/util/yaml"
 
 	"kuorum/internal/cluster"
 	"kuorum/internal/component"
+	"kuorum/internal/loadbalancer"
 	"kuorum/internal/pki"
 	"kuorum/internal/sizing"
 )
@@ -453,6 +455,18 @@ func TestEndpoints(t *testing.T) {
 		}
 		if strings.Contains(strings.Join(cfg, ""), "a balancer of its own") {
 			t.Errorf("%s: the balancer's file says what is true of kuorum's nodes only", name)
+		}
+	}
+}
+
+// TestChecksReachOtherZones: HAProxy gives a handshake, which takes two round trips, the time between two checks.
+func TestChecksReachOtherZones(t *testing.T) {
+	far := zones(t)
+	far.Spec.Spec.Etcd.Heartbeat, far.Spec.Spec.Etcd.ElectionTimeout = cluster.Duration(150*time.Millisecond), cluster.Duration(1500*time.Millisecond)
+	for want, p := range map[string]Plan{"inter 450ms ": far, "inter 100ms ": plans(t)["haproxy"]} {
+		s := designed(p)
+		if text := string(s.balancerFile(s.First(), loadbalancer.HAProxy)); !strings.Contains(text, "default-server "+want) {
+			t.Errorf("no %q in\n%s", want, text)
 		}
 	}
 }

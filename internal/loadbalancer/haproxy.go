@@ -1,6 +1,9 @@
 package loadbalancer
 
-import "fmt"
+import (
+	"fmt"
+	"time"
+)
 
 const haproxyHead = `# HAProxy in front of the API servers of cluster %[1]s, by "kuorum lb config haproxy".
 # Try it with: haproxy -c -f haproxy.cfg
@@ -20,7 +23,7 @@ global
 defaults
     # TLS passes through: API servers see their clients' certificates.
     mode tcp
-    timeout connect 300ms
+    timeout connect %[9]s
     # A server that refuses has its client led to another one at once.
     retries 2
     option redispatch 1
@@ -91,8 +94,9 @@ func haproxy(p Plan) []byte {
 	if p.CA != "" {
 		trust = fmt.Sprintf(haproxyVerified, authority, p.CA, APIName)
 	}
+	connect := max(300*time.Millisecond, p.Check) // the handshake of a check gets the less of this and inter
 	return fmt.Appendf(nil, haproxyHead, p.Cluster, p.bind(), HealthPort, milliseconds(p.patience()), trust,
-		milliseconds(p.Check), milliseconds(p.Check/2), p.lines("    server %s %s\n"))
+		milliseconds(p.Check), milliseconds(p.Check/2), p.lines("    server %s %s\n"), milliseconds(connect))
 }
 
 // bind is Listen as HAProxy has it.

@@ -8,6 +8,7 @@ import (
 	"net/netip"
 	"path"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -153,6 +154,9 @@ func Render(p Plan, kinds ...Kind) ([]File, error) {
 	if slices.Contains(kinds, Keepalived) {
 		wrong = append(wrong, p.Router.wrong(p)...)
 	}
+	if slices.Contains(kinds, Keepalived) && !slices.Contains(kinds, HAProxy) && (slices.Contains(kinds, NGINX) || slices.Contains(kinds, Envoy)) {
+		wrong = append(wrong, "keepalived has the virtual IP only while HAProxy says that it is well: beside another balancer it would never take it")
+	}
 	if slices.Contains(kinds, HAProxy) && p.Listen.Port() == HealthPort {
 		wrong = append(wrong, fmt.Sprintf("clients cannot connect to port %d, where HAProxy tells keepalived how it is", HealthPort))
 	}
@@ -279,7 +283,9 @@ func printable(word string) bool {
 }
 
 // seconds is d as the programs take it that know no units.
-func seconds(d time.Duration) string { return fmt.Sprint(d.Seconds()) }
+func seconds(d time.Duration) string {
+	return strconv.FormatFloat(float64(d)/float64(time.Second), 'f', -1, 64) // d.Seconds() makes 1.1400000000000001 of 1.14
+}
 
 // milliseconds is d rounded down, but never nothing.
 func milliseconds(d time.Duration) string {

@@ -6,6 +6,7 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -209,6 +210,25 @@ func TestOthersNeedNoRouter(t *testing.T) {
 	}
 	if _, err := Render(p, Keepalived); err == nil {
 		t.Error("keepalived without a virtual IP")
+	}
+}
+
+// TestKeepalivedAsksHAProxy: beside another balancer it would never take the address.
+func TestKeepalivedAsksHAProxy(t *testing.T) {
+	for _, other := range []Kind{Envoy, NGINX} {
+		if _, err := Render(plan(), other, Keepalived); err == nil || !strings.Contains(err.Error(), "while HAProxy") {
+			t.Errorf("with %s: %v", other, err)
+		}
+	}
+}
+
+// TestSecondsAreShort: Envoy takes nine digits after the point.
+func TestSecondsAreShort(t *testing.T) {
+	short := regexp.MustCompile(`^\d+(\.\d{1,9})?$`)
+	for d := minCheck; d <= maxCheck*3/2; d += time.Millisecond / 2 {
+		if !short.MatchString(seconds(d)) {
+			t.Fatalf("%v is %s", d, seconds(d))
+		}
 	}
 }
 

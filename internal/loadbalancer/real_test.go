@@ -80,6 +80,7 @@ type apiServer struct {
 	Server
 	unready atomic.Bool
 	checked atomic.Int64
+	greets  atomic.Int64 // after so many nanoseconds
 }
 
 func newAPIServer(t *testing.T, name string, a authorityKeys, dnsName string) *apiServer {
@@ -96,6 +97,10 @@ func newAPIServer(t *testing.T, name string, a authorityKeys, dnsName string) *a
 	mux.HandleFunc("/name", func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, name) })
 	server := httptest.NewUnstartedServer(mux)
 	server.TLS = &tls.Config{Certificates: []tls.Certificate{{Certificate: [][]byte{cert.Raw}, PrivateKey: key}}, MinVersion: tls.VersionTLS12}
+	server.TLS.GetConfigForClient = func(*tls.ClientHelloInfo) (*tls.Config, error) {
+		<-time.After(time.Duration(s.greets.Load()))
+		return nil, nil //nolint:nilnil // the server's own
+	}
 	server.Config.ErrorLog = slog.NewLogLogger(slog.DiscardHandler, slog.LevelError) // strangers are checked too
 	server.StartTLS()
 	t.Cleanup(server.Close)
@@ -375,4 +380,13 @@ func judge(t *testing.T, command []string, text string) error {
 		return fmt.Errorf("%w\n%s", err, out)
 	}
 	return nil
+}
+
+// TestRealSlowHandshakes are within the time that the plan gives a check.
+func TestRealSlowHandshakes(t *testing.T) {
+	ours := newAuthority(t)
+	slow := newAPIServer(t, "slow", ours, APIName)
+	slow.greets.Store(int64(500 * time.Millisecond))
+	startHAProxy(t, Plan{Cluster: "test", Servers: []Server{slow.Server}, Listen: freePort(t), CA: ours.file, Check: 2 * time.Second})
+	until(t, "a check has come through", func() bool { return slow.checked.Load() > 0 })
 }
