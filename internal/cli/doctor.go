@@ -196,8 +196,10 @@ func (p patient) examine(ctx context.Context) ([]doctor.Check, error) {
 	if err != nil {
 		return nil, err
 	}
-	checks := slices.Concat(facts.System(), p.examineKernel(ctx), facts.Space(p.need))
-	checks = append(checks, doctor.OverlayDisk(facts.Disk.Dir, host.TryOverlay(facts.Disk.Dir)))
+	checks := slices.Concat(facts.SystemFor(p.self.Role), p.examineKernel(ctx), facts.Space(p.need))
+	if p.mayRunPods() {
+		checks = append(checks, doctor.OverlayDisk(facts.Disk.Dir, host.TryOverlay(facts.Disk.Dir)))
+	}
 	fsync, err := doctor.MeasureFsync(ctx, filepath.Join(p.dir, "etcd")) // which may have a disk of its own
 	if ctx.Err() != nil {
 		return nil, context.Cause(ctx)
@@ -260,7 +262,10 @@ func (p patient) examineNode(ctx context.Context, fsync doctor.Fsync) ([]doctor.
 	}
 	ways, peers := p.measureWays(ctx)
 	etcd := p.spec.Spec.Etcd
-	checks = append(checks, doctor.Network(ways, time.Duration(etcd.Heartbeat)), doctor.Offsets(reports, p.self.Name))
+	if !p.spec.HasMember(p.self) {
+		peers = nil
+	}
+	checks = append(checks, doctor.Network(ways, peers, time.Duration(etcd.Heartbeat)), doctor.Offsets(reports, p.self.Name))
 	if p.spec.HasMember(p.self) {
 		checks = append(checks, doctor.Timers(etcd, doctor.LongestRTT(peers), doctor.SlowestFsync(fsync.P99, reports)))
 	}

@@ -30,6 +30,20 @@ func (f Facts) System() []Check {
 	return []Check{f.nft(), f.kernel(), f.overlay(), f.namespaces(), f.cgroups()}
 }
 
+// SystemFor is what a node of that role needs of System.
+func (f Facts) SystemFor(role cluster.Role) []Check {
+	switch role {
+	case cluster.RoleBalancer:
+		return nil
+	case cluster.RoleEtcd:
+		f.NoRules = "" // those of Services
+		c := f.nft()
+		c.Why = "by its rules members of etcd find each other when they have moved"
+		return []Check{c}
+	}
+	return f.System()
+}
+
 // Space is whether there is room for what is needed. `kuorum up` asks for the
 // same.
 func (f Facts) Space(need Need) []Check {
@@ -47,14 +61,11 @@ func FitsRole(ctx context.Context, role cluster.Role, dir string) error {
 	if role == cluster.RoleBalancer {
 		return Balancer().Problem()
 	}
-	if !role.RunsPods() {
-		return nil
-	}
 	facts, err := Measure(ctx, dir)
 	if err != nil {
 		return err
 	}
-	return FirstProblem(facts.System())
+	return FirstProblem(facts.SystemFor(role))
 }
 
 // Balancer is whether this machine has the programs of nodes with the role balancer.

@@ -283,3 +283,17 @@ func TestMemoryOfAContainer(t *testing.T) {
 		}
 	}
 }
+
+// TestRolesNeedWhatTheyUse: an etcd node needs nft (ADR 0021), and nothing that pods do.
+func TestRolesNeedWhatTheyUse(t *testing.T) {
+	noNft, noPods := goodFacts(), goodFacts()
+	noNft.Nft = ""
+	noPods.Overlay, noPods.Controllers, noPods.NoRules = false, nil, "no such module"
+	for role, want := range map[cluster.Role][2]bool{
+		cluster.RoleServer: {false, false}, cluster.RoleWorker: {false, false}, cluster.RoleEtcd: {false, true}, cluster.RoleBalancer: {true, true},
+	} {
+		if got := [2]bool{FirstProblem(noNft.SystemFor(role)) == nil, FirstProblem(noPods.SystemFor(role)) == nil}; got != want {
+			t.Errorf("%s does without nft, and without what pods need: %v, want %v", role, got, want)
+		}
+	}
+}

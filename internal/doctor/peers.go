@@ -108,8 +108,8 @@ func LongestRTT(ways []Way) time.Duration {
 
 // Network judges the ways to the other servers. A server that is off is not
 // this machine's fault, one that answers at some ports only is a firewall, or
-// has a component that does not run.
-func Network(ways []Way, heartbeat time.Duration) Check {
+// has a component that does not run. peers are those of the ways that the heartbeats of its own member take.
+func Network(ways, peers []Way, heartbeat time.Duration) Check {
 	c := Check{Name: "network", State: StateOK, Why: "members of etcd must reach each other within a heartbeat, every node the servers' agents and API"}
 	if len(ways) == 0 {
 		return c.skipped("there is no other server")
@@ -134,7 +134,7 @@ func Network(ways []Way, heartbeat time.Duration) Check {
 		return c.found(StateWarning, strings.Join(silent, ", ")+" cannot be reached at all: off, or cut off", "kuorum status")
 	case len(down) > 0:
 		return c.found(StateWarning, "nobody listens on "+strings.Join(down, ", "), "kuorum status")
-	case heartbeat > 0 && LongestRTT(ways) > heartbeat: // 0: somebody else runs etcd
+	case LongestRTT(peers) > heartbeat:
 		return c.found(StateWarning, fmt.Sprintf("the way to another server takes longer than a heartbeat of %v", heartbeat), "See the check etcd-timers.")
 	}
 	return c

@@ -184,7 +184,10 @@ func TestNetwork(t *testing.T) {
 		{"a component that is down", []Way{with(Closed{Port: 6444, Refused: true})}, StateWarning, "nobody listens on cp3 at port 6444"},
 		{"a long way", []Way{{Name: "cp2", Ports: 3, Tries: 5, Min: ms, Max: 101 * ms}}, StateWarning, "longer than a heartbeat of 100ms"},
 	} {
-		c := Network(tc.ways, 100*ms)
+		if c := Network(tc.ways, nil, ms); strings.Contains(c.What, "heartbeat") {
+			t.Errorf("%s, without a member: %+v", tc.name, c)
+		}
+		c := Network(tc.ways, tc.ways, 100*ms)
 		if c.State != tc.want || !strings.Contains(c.Measured+c.What, tc.text) {
 			t.Errorf("%s: %+v", tc.name, c)
 		}
