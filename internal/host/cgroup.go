@@ -267,13 +267,14 @@ func (c *Cgroup) Thaw() error {
 	return nil
 }
 
-// ThawAll thaws all groups below as well: v1 leaves those as they are that were frozen
-// themselves, such as a paused container, and nothing in them ends.
+// ThawAll thaws all groups below as well: Thaw leaves those as they are that were frozen
+// themselves, such as a paused container, and nothing in them ends in order; with v1, not at all.
 func (c *Cgroup) ThawAll() {
 	_ = c.Thaw()
 	for _, h := range c.hierarchies {
 		for _, dir := range groupsUnder(filepath.Join(h.Mount, c.path)) {
-			_ = os.WriteFile(filepath.Join(dir, "freezer.state"), []byte("THAWED"), 0o644) // others have no such file
+			_ = os.WriteFile(filepath.Join(dir, "freezer.state"), []byte("THAWED"), 0o644) // a hierarchy has one of the files at most
+			_ = os.WriteFile(filepath.Join(dir, "cgroup.freeze"), []byte("0"), 0o644)
 		}
 	}
 }

@@ -270,6 +270,11 @@ func TestFreeze(t *testing.T) {
 			if err := errors.Join(top.Thaw(), inner.Freeze(limited)); err != nil { // below, what is removed is not itself frozen
 				t.Fatal(err)
 			}
+			top.ThawAll()
+			grows()
+			if err := inner.Freeze(limited); err != nil {
+				t.Fatal(err)
+			}
 			if err := top.Remove(limited); err != nil {
 				t.Errorf("what is frozen is not removed: %v", err)
 			}

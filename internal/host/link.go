@@ -29,7 +29,8 @@ func MakeSwitch(mtu int, addresses ...netip.Prefix) error {
 	// Each machine that is made from here on has a table of its own for TCP's connections. To list them the kernel
 	// reads all of a table, and the host's has a quarter of a million entries with 24 GiB. It limits none that is open.
 	_ = Sysctl("net/ipv4/tcp_child_ehash_entries", "16384") // before Linux 6.1 they share that
-	bridge := &netlink.Bridge{Name: bridgeName, MTU: mtu}
+	// Without a hardware address of its own it takes the lowest of its ports', and machines lose their gateway when another comes or goes.
+	bridge := &netlink.Bridge{Name: bridgeName, MTU: mtu, HardwareAddr: net.HardwareAddr{0x02, 0x6b, 0, 0, 0, 1}}
 	if err := netlink.LinkAdd(bridge); err != nil {
 		return fmt.Errorf("cannot make the lab's switch: %w", err)
 	}
@@ -78,7 +79,9 @@ func Plug(port string, pid int, mac net.HardwareAddr, mtu int) error {
 // ConfigureMachine gives the machine this namespace belongs to an address on
 // eth0, and a default route over the switch for its family.
 func ConfigureMachine(address netip.Prefix, gateway netip.Addr) error {
-	if err := errors.Join(LinkUp("lo"), configure("eth0", address)); err != nil {
+	// A namespace begins with the host's settings. With 2, as some VPNs have it, no pod would find its gateway, which is in no subnet.
+	arp := errors.Join(Sysctl("net/ipv4/conf/all/arp_ignore", "0"), Sysctl("net/ipv4/conf/default/arp_ignore", "0"))
+	if err := errors.Join(arp, LinkUp("lo"), configure("eth0", address)); err != nil {
 		return err
 	}
 	if err := netlink.RouteReplace(&netlink.Route{Gw: gateway.AsSlice()}); err != nil {

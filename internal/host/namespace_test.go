@@ -234,6 +234,10 @@ func plugMachine() error {
 		return err
 	}
 	mac := net.HardwareAddr{0x02, 0x6b, 198, 18, 7, 11}
+	before, err := netlink.LinkByName(bridgeName)
+	if err != nil {
+		return err
+	}
 	for range 2 { // a cable left there is replaced
 		if err := Plug("m0", machine.Process.Pid, mac, 1400); err != nil {
 			return err
@@ -243,8 +247,12 @@ func plugMachine() error {
 	if err != nil {
 		return err
 	}
-	if bridge, err := netlink.LinkByName(bridgeName); err != nil || link.Attrs().MasterIndex != bridge.Attrs().Index {
+	bridge, err := netlink.LinkByName(bridgeName)
+	if err != nil || link.Attrs().MasterIndex != bridge.Attrs().Index {
 		return fmt.Errorf("the cable is not in the switch: %w", err)
+	}
+	if was, is := before.Attrs().HardwareAddr.String(), bridge.Attrs().HardwareAddr.String(); was != is {
+		return fmt.Errorf("machines know their gateway as %s, and with another cable it is %s", was, is)
 	}
 	if err := insideMachine(machine.Process.Pid, mac); err != nil {
 		return err
@@ -258,10 +266,19 @@ func insideMachine(pid int, mac net.HardwareAddr) error {
 	if err := enter(pid, []string{"net"}); err != nil {
 		return err
 	}
+	inherited := []string{"net/ipv4/conf/all/arp_ignore", "net/ipv4/conf/default/arp_ignore"}
+	if err := errors.Join(Sysctl(inherited[0], "2"), Sysctl(inherited[1], "2")); err != nil {
+		return err
+	}
 	address := netip.MustParsePrefix("198.18.7.11/24")
 	for range 2 {
 		if err := ConfigureMachine(address, netip.MustParseAddr("198.18.7.1")); err != nil {
 			return err
+		}
+	}
+	for _, setting := range inherited {
+		if got, _ := os.ReadFile("/proc/sys/" + setting); firstLine(got) != "0" {
+			return fmt.Errorf("%s is %q: pods would not find their gateway", setting, got)
 		}
 	}
 	link, err := netlink.LinkByName("eth0")
