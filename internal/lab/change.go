@@ -185,10 +185,7 @@ func (d *daemon) drop(ctx context.Context, m *Machine) error {
 	if err != nil {
 		return err
 	}
-	if err := m.PowerOff(ctx); err != nil {
-		return err
-	}
-	if err := d.change(spec); err != nil {
+	if err := m.remove(ctx, func() error { return d.change(spec) }); err != nil {
 		return err // the machine is still listed, so that its removal can be asked for again
 	}
 	d.setMachines(slices.DeleteFunc(slices.Clone(d.list()), func(other *Machine) bool { return other == m }))

@@ -95,6 +95,22 @@ func TestRemovedMachine(t *testing.T) {
 	}
 }
 
+// TestRemovedMachineStaysOff: a start may have waited for the very stop that the removal has ended.
+func TestRemovedMachineStaysOff(t *testing.T) {
+	_, d := testDaemon(t, 1, 1)
+	m, err := d.machine("w1")
+	if err != nil {
+		t.Fatal(err)
+	}
+	m.beforeOn = func(string) { t.Fatal("it is about to start") }
+	if err := d.remove(t.Context(), "w1"); err != nil {
+		t.Fatal(err)
+	}
+	if err := m.Start(t.Context()); err == nil || !strings.Contains(err.Error(), "removed") {
+		t.Errorf("got %v", err)
+	}
+}
+
 // TestInterruptedRemoval can be run once more: a machine whose name could not
 // be taken out of the lab's file is still there to be removed.
 func TestInterruptedRemoval(t *testing.T) {

@@ -20,6 +20,7 @@ import (
 	"time"
 
 	"kuorum/internal/agent"
+	"kuorum/internal/bundle"
 	"kuorum/internal/cluster"
 	"kuorum/internal/component"
 	"kuorum/internal/host"
@@ -36,6 +37,7 @@ type blueprint struct {
 	Gateway     netip.Addr
 	IPv6        netip.Prefix // the network in which the machine has the twin of Address; zero: none
 	Agent       []string     // argv
+	Bundle      string       // that is built into the lab process
 	Tools       []string     // names that our own program is also called by
 	Hierarchies []host.Hierarchy
 }
@@ -114,8 +116,20 @@ func Init(log *slog.Logger) error {
 	return i.run(commands(in))
 }
 
+// builtIn names the bundle that is built into this program; without one it is empty.
+func builtIn() string {
+	b, err := bundle.Open()
+	if err != nil {
+		return ""
+	}
+	return b.Dir("")
+}
+
 // build makes this process's namespaces into the machine of plan.
 func build(plan blueprint) error {
+	if plan.Bundle != "" && plan.Bundle != builtIn() { // its agent would give programs settings that they do not know
+		return errors.New("kuorum was replaced while the lab ran, by one with other programs of Kubernetes: kuorum down --keep, and bring the lab up again")
+	}
 	if err := host.SetHostname(plan.Hostname); err != nil {
 		return err
 	}

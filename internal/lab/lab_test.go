@@ -346,3 +346,11 @@ func TestPortTakenSince(t *testing.T) {
 		}
 	}
 }
+
+// TestNoMachineOfAnotherBundle: the program that it starts with is not the lab process' any more.
+func TestNoMachineOfAnotherBundle(t *testing.T) {
+	tooLong := strings.Repeat("x", 100) // if it went on, this computer would keep its name
+	if err := build(blueprint{Bundle: "0123456789ab", Hostname: tooLong}); err == nil || !strings.Contains(err.Error(), "kuorum down --keep") {
+		t.Errorf("got %v", err)
+	}
+}

@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"net"
 	"net/netip"
 	"os"
@@ -66,6 +65,7 @@ type Machine struct {
 	starts int // so far
 	// stopping tells that it will be off soon, also if nobody waits for that any more.
 	stopping bool
+	removed  bool // from the lab: a start that has waited for its stop must not bring it back
 }
 
 // Start powers the machine on. It returns when its init runs with network and
@@ -83,6 +83,9 @@ func (m *Machine) Start(ctx context.Context) error {
 	defer m.mu.Unlock()
 	if m.init != nil {
 		return nil
+	}
+	if m.removed {
+		return fmt.Errorf("machine %s was removed meanwhile", m.Node.Name)
 	}
 	// What stood still when the machine, or the lab process, ended is there yet.
 	limited, cancel := context.WithTimeout(ctx, 20*time.Second)
@@ -109,7 +112,8 @@ func (m *Machine) Start(ctx context.Context) error {
 		return errors.Join(err, ours.Close())
 	}
 	if err := m.boot(ctx, cmd.Process.Pid, ours); err != nil {
-		return errors.Join(fmt.Errorf("cannot boot machine %s: %w", m.Node.Name, err), cmd.Process.Kill(), ignoreExit(cmd.Wait()), ours.Close())
+		_, _ = cmd.Process.Kill(), cmd.Wait() // it may have ended by itself
+		return errors.Join(fmt.Errorf("cannot boot machine %s: %w", m.Node.Name, err), ours.Close())
 	}
 	m.init, m.wire, m.off, m.since, m.stopping = cmd, ours, make(chan struct{}), time.Now(), false
 	m.starts++
@@ -222,6 +226,22 @@ func (m *Machine) PowerOff(ctx context.Context) error {
 	return m.end(ctx, cmd, off)
 }
 
+// remove cuts the power for good, unless that fails or unlist does, which is called then.
+func (m *Machine) remove(ctx context.Context, unlist func() error) error {
+	mark := func(removed bool) {
+		m.mu.Lock()
+		defer m.mu.Unlock()
+		m.removed = removed
+	}
+	mark(true)
+	err := m.PowerOff(ctx)
+	if err == nil {
+		err = unlist()
+	}
+	mark(err == nil)
+	return err
+}
+
 // end cuts the power of that run of the machine, if it is not off; the next one, which may have begun as
 // soon as it was, stays. The network goes first: the kernel would say goodbye to all whom the machine's
 // processes are connected with, and a machine without power says nothing.
@@ -303,28 +323,6 @@ func hardwareAddress(address netip.Addr) net.HardwareAddr {
 	return net.HardwareAddr{0x02, 0x6b, b[0], b[1], b[2], b[3]}
 }
 
-func socketPair() (net.Conn, *os.File, error) {
-	fds, err := syscall.Socketpair(syscall.AF_UNIX, syscall.SOCK_STREAM|syscall.SOCK_CLOEXEC, 0)
-	if err != nil {
-		return nil, nil, fmt.Errorf("cannot make a socket pair: %w", err)
-	}
-	mine := os.NewFile(uintptr(fds[0]), "machine")
-	defer mine.Close()
-	conn, err := net.FileConn(mine)
-	if err != nil {
-		return nil, nil, errors.Join(fmt.Errorf("cannot use a socket pair: %w", err), syscall.Close(fds[1]))
-	}
-	return conn, os.NewFile(uintptr(fds[1]), "init"), nil
-}
-
-func ignoreExit(err error) error {
-	var exit *exec.ExitError
-	if errors.As(err, &exit) || errors.Is(err, io.EOF) {
-		return nil
-	}
-	return err
-}
-
 // at is the machine's node with the address that the machine has, or will have
 // when it starts.
 func (m *Machine) at() cluster.Node {
@@ -382,6 +380,7 @@ func newMachine(l *Lab, node cluster.Node, hierarchies []host.Hierarchy) (*Machi
 			Gateway:     network.Masked().Addr().Next(),
 			IPv6:        l.secondNetwork(),
 			Agent:       []string{programPath, fault.Agent, "--bundle", inside, "--machines", strconv.Itoa(len(l.Spec.Spec.Nodes))},
+			Bundle:      builtIn(),
 			Tools:       append(Tools(), StandIns()...),
 			Hierarchies: hierarchies,
 		},

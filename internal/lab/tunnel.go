@@ -15,6 +15,7 @@ import (
 	"os"
 	"slices"
 	"sync"
+	"syscall"
 	"time"
 
 	"kuorum/internal/agent"
@@ -233,4 +234,18 @@ func (d *daemon) agentOf(name string) (*agent.Client, error) {
 		d.named[name] = agents.With(func(config *tls.Config) *tls.Config { return pki.NamedTLS(config, name) })
 	}
 	return d.named[name], nil
+}
+
+func socketPair() (net.Conn, *os.File, error) {
+	fds, err := syscall.Socketpair(syscall.AF_UNIX, syscall.SOCK_STREAM|syscall.SOCK_CLOEXEC, 0)
+	if err != nil {
+		return nil, nil, fmt.Errorf("cannot make a socket pair: %w", err)
+	}
+	mine := os.NewFile(uintptr(fds[0]), "machine")
+	defer mine.Close()
+	conn, err := net.FileConn(mine)
+	if err != nil {
+		return nil, nil, errors.Join(fmt.Errorf("cannot use a socket pair: %w", err), syscall.Close(fds[1]))
+	}
+	return conn, os.NewFile(uintptr(fds[1]), "init"), nil
 }
