@@ -307,6 +307,7 @@ func (a *Agent) applyObjects(ctx context.Context) error {
 	dns := func(ctx context.Context) error { return client.apply(ctx, component.DNSObjects(a.spec.Load())...) }
 	var beside sync.WaitGroup // it may fail for good: another Service can have taken its address
 	beside.Go(func() { a.maintain(ctx, "apply the Service kube-dns", dns) })
+	beside.Go(func() { a.maintain(ctx, "take old authorities from aggregated API servers", client.forgetting(a.etc)) })
 	a.maintain(ctx, "label the node", func(ctx context.Context) error { return client.labelServer(ctx, a.machine.Node.Name) })
 	beside.Wait()
 	return nil

@@ -298,6 +298,13 @@ func (l *lab) oldIsOver(t *testing.T, config string, token joinToken) {
 	if root := l.kubectl(t, "get", "configmap", "kube-root-ca.crt", "-o", `jsonpath={.data.ca\.crt}`); strings.Count(root, "BEGIN CERTIFICATE") != 1 {
 		t.Errorf("pods are given\n%s", root)
 	}
+	eventually(t, 90*time.Second, func() error {
+		published := l.kubectl(t, "-n", "kube-system", "get", "configmap", "extension-apiserver-authentication", "-o", "jsonpath={.data}")
+		if n := strings.Count(published, "BEGIN CERTIFICATE"); n != 2 { // one of clients, one of the front proxy
+			return fmt.Errorf("aggregated API servers trust %d authorities", n)
+		}
+		return nil
+	})
 }
 
 // podTokensEnd sees that a token that the old key has signed counts at each server, and no
