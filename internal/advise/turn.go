@@ -47,6 +47,16 @@ func NothingToLose(spec *cluster.Spec, reports []cluster.NodeReport, name string
 	})
 }
 
+// WithoutAPI names the servers of the reports that answer, and whose API server is not ready.
+func WithoutAPI(servers []cluster.NodeReport) (names []string) {
+	for _, r := range servers {
+		if answered(r) && componentOf(*r.Status, apiserver).Phase != phaseReady {
+			names = append(names, r.Name)
+		}
+	}
+	return names
+}
+
 // Outvoted tells whether the member of that node should end for a while: it has no leader, and others that would be a
 // quorum do not start, since they differ from a member that runs (ADR 0057).
 func Outvoted(spec *cluster.Spec, reports []cluster.NodeReport, name string) bool {

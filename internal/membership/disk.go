@@ -27,6 +27,7 @@ const (
 	nameFile    = "node"
 	initialFile = "etcd-initial-cluster.json"
 	joiningFile = "joining"
+	keysDir     = "pki"     // may be a link to another disk, or a mount point
 	leavingFile = "leaving" // nameFile, from the first step of Leave to the last
 )
 
@@ -75,6 +76,33 @@ func (d Disk) Write(dir string) error {
 		}
 	}
 	return host.WriteFile(filepath.Join(dir, nameFile), []byte(d.Name+"\n"), 0o644)
+}
+
+// join is Write on a machine that is no node. No key stays of an attempt that failed: that may have been a server's, and the next may be a worker's.
+func (d Disk) join(dir string) error {
+	if err := removeKeys(dir); err != nil {
+		return err
+	}
+	if err := d.Write(dir); err != nil {
+		return errors.Join(err, removeKeys(dir))
+	}
+	return nil
+}
+
+// removeKeys leaves those of a node alone.
+func removeKeys(dir string) error {
+	if _, err := os.Stat(filepath.Join(dir, nameFile)); err == nil {
+		return nil
+	}
+	for _, pattern := range []string{keysDir + "/*", "*.conf"} {
+		names, _ := fs.Glob(os.DirFS(dir), pattern) // it is a good one
+		for _, name := range names {
+			if err := os.RemoveAll(filepath.Join(dir, name)); err != nil {
+				return fmt.Errorf("cannot remove the keys of a join that failed: %w", err)
+			}
+		}
+	}
+	return nil
 }
 
 // WriteInitial replaces what the node's etcd is told when it starts for the first time.
@@ -172,9 +200,11 @@ func leaveLocked(dir, data string) error {
 	if err := os.MkdirAll(filepath.Dir(etc), 0o700); err != nil {
 		return err
 	}
-	if err := moveContent(dir, etc, leavingFile); err != nil {
+	keys := filepath.Join(dir, keysDir)
+	if err := errors.Join(moveContent(keys, filepath.Join(etc, keysDir)), moveContent(dir, etc, leavingFile, keysDir)); err != nil {
 		return err
 	}
+	_ = syscall.Rmdir(keys) // a link or a mount point stays for those of the next node
 	if err := errors.Join(putAway(data, etcdDir, ""), putAway(data, historyDir, ""), host.RemoveFile(filepath.Join(data, component.WireGuardKey))); err != nil {
 		return err
 	}
@@ -215,10 +245,15 @@ func awaitPutAway(ctx context.Context, dir, data string) error {
 
 // HasLeft tells whether Leave has come to its end: the machine has neither keys nor data of etcd in their places.
 func HasLeft(dir, data string) bool {
-	entries, err := os.ReadDir(dir)
 	_, member := os.Stat(filepath.Join(data, etcdDir, "member"))
 	_, key := os.Stat(filepath.Join(data, component.WireGuardKey))
-	return ignoreMissing(err) == nil && len(entries) == 0 && errors.Is(member, fs.ErrNotExist) && errors.Is(key, fs.ErrNotExist)
+	return hasOnly(dir, keysDir) && hasOnly(filepath.Join(dir, keysDir), "") && errors.Is(member, fs.ErrNotExist) && errors.Is(key, fs.ErrNotExist)
+}
+
+// hasOnly tells whether a directory, if it is there, has no entry of another name.
+func hasOnly(dir, name string) bool {
+	entries, err := os.ReadDir(dir)
+	return ignoreMissing(err) == nil && !slices.ContainsFunc(entries, func(e fs.DirEntry) bool { return e.Name() != name })
 }
 
 // putAway moves a directory of data, if it is there, in place of what was put away

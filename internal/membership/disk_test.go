@@ -113,7 +113,7 @@ func TestSetAside(t *testing.T) {
 // TestHasNotLeftHalfWay: a join right after it would be refused, and a machine that is switched off keep its keys.
 func TestHasNotLeftHalfWay(t *testing.T) {
 	t.Parallel()
-	for _, left := range []string{"etc/pki", "var/etcd/member"} {
+	for _, left := range []string{"etc/pki/ca.key", "etc/admin.conf", "var/etcd/member"} {
 		root := t.TempDir()
 		must(t, os.MkdirAll(filepath.Join(root, left), 0o700))
 		if HasLeft(filepath.Join(root, "etc"), filepath.Join(root, "var")) {
@@ -235,4 +235,46 @@ func TestJoinWaitsForALeave(t *testing.T) {
 		time.AfterFunc(time.Second, func() { _, _ = os.Remove(filepath.Join(dir, leavingFile)), lock.Close() })
 		must(t, awaitPutAway(t.Context(), dir, data))
 	})
+}
+
+// TestKeysOnAnotherDisk leave it, and the link stays for those of the next node.
+func TestKeysOnAnotherDisk(t *testing.T) {
+	t.Parallel()
+	dir, data, other := t.TempDir(), t.TempDir(), t.TempDir()
+	must(t, os.Symlink(other, filepath.Join(dir, "pki")))
+	must(t, testDisk(t).Write(dir))
+	must(t, Leave(dir, data))
+	if entries, err := os.ReadDir(other); err != nil || len(entries) != 0 || !isLink(filepath.Join(dir, "pki")) || !HasLeft(dir, data) {
+		t.Errorf("the other disk has %v, %v; the node has left: %v", entries, err, HasLeft(dir, data))
+	}
+	if key, err := os.ReadFile(filepath.Join(data, leftDir, "etc/pki/ca.key")); string(key) != "secret" {
+		t.Errorf("put away is %q, %v", key, err)
+	}
+}
+
+// TestFailedJoinLeavesNoKeys of a server on a machine that may be a worker next; nor does one that had no time to remove them.
+func TestFailedJoinLeavesNoKeys(t *testing.T) {
+	t.Parallel()
+	server, dir := testDisk(t), t.TempDir()
+	server.Files = append(server.Files, pki.File{Path: "admin.conf", Data: []byte("secret"), Mode: 0o600})
+	noKeys := func(when string) {
+		t.Helper()
+		for _, f := range server.Files {
+			if _, err := os.Stat(filepath.Join(dir, f.Path)); err == nil {
+				t.Errorf("%s %s is there", when, f.Path)
+			}
+		}
+	}
+	blocker := filepath.Join(dir, specFile)
+	must(t, os.MkdirAll(filepath.Join(blocker, "x"), 0o755))
+	if err := server.join(dir); err == nil {
+		t.Fatal("a file was written over a directory")
+	}
+	noKeys("after a failure")
+
+	must(t, errors.Join(os.RemoveAll(blocker), server.Write(dir), os.Remove(filepath.Join(dir, nameFile))))
+	worker := server
+	worker.Files = nil
+	must(t, worker.join(dir))
+	noKeys("after a power cut and another join")
 }

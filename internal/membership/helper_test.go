@@ -15,9 +15,11 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
-	"syscall"
 	"testing"
 	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"kuorum/internal/agent"
 	"kuorum/internal/cluster"
@@ -25,6 +27,7 @@ import (
 	"kuorum/internal/etcd"
 	"kuorum/internal/host"
 	"kuorum/internal/pki"
+	"kuorum/internal/testnet"
 )
 
 const (
@@ -119,12 +122,17 @@ func (w *world) startEtcd(t *testing.T) {
 		"--listen-peer-urls=http://"+w.local(n)+":2380", "--initial-advertise-peer-urls="+component.PeerURL(n),
 		"--initial-cluster="+n.Name+"="+component.PeerURL(n), "--initial-cluster-token=test",
 		"--heartbeat-interval=20", "--election-timeout=200", "--unsafe-no-fsync")
-	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	must(t, cmd.Start())
-	t.Cleanup(func() {
-		_ = cmd.Process.Kill()
-		_ = cmd.Wait()
-	})
+	testnet.Start(t, cmd)
+}
+
+// fillEtcd raises the alarm of a database that is full.
+func (w *world) fillEtcd(t *testing.T) {
+	t.Helper()
+	client, err := clientv3.New(clientv3.Config{Endpoints: []string{w.local(w.spec.EtcdNodes()[0]) + ":2379"}})
+	must(t, err)
+	defer func() { _ = client.Close() }()
+	_, err = pb.NewMaintenanceClient(client.ActiveConnection()).Alarm(within(t), &pb.AlarmRequest{Action: pb.AlarmRequest_ACTIVATE, Alarm: pb.AlarmType_NOSPACE})
+	must(t, err)
 }
 
 // lives starts what answers as the agent of a node would.

@@ -225,7 +225,7 @@ func (j *Joiner) writeDisk() error {
 	if err != nil {
 		return err
 	}
-	return Disk{Spec: spec, Name: node.Name, Files: files, Initial: j.admission.Initial, Joining: true}.Write(j.Dir)
+	return Disk{Spec: spec, Name: node.Name, Files: files, Initial: j.admission.Initial, Joining: true}.join(j.Dir)
 }
 
 func (j *Joiner) files(spec *cluster.Spec, node cluster.Node) ([]pki.File, error) {

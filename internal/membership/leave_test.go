@@ -3,6 +3,8 @@ package membership
 import (
 	"context"
 	"errors"
+	"io"
+	"net/http"
 	"net/url"
 	"slices"
 	"testing"
@@ -184,5 +186,24 @@ func TestSlowRemovalSparesWhoCameSince(t *testing.T) {
 				t.Errorf("it is in cluster.yaml: %v; the members are at %q", listed, urls)
 			}
 		})
+	}
+}
+
+// TestFullDatabaseEndsNoPods: a removal takes a write, and would fail when the node has ended its pods.
+func TestFullDatabaseEndsNoPods(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, 1)
+	mux := http.NewServeMux()
+	mux.HandleFunc("/", func(rw http.ResponseWriter, r *http.Request) {
+		if r.URL.Path == WithdrawPath {
+			t.Error("the node is told to withdraw")
+		}
+		_, _ = io.WriteString(rw, "{}")
+	})
+	w.answers(t, "w1", mux)
+	w.fillEtcd(t)
+	for _, r := range []Removal{{Name: "w1", Dry: true}, {Name: "w1"}, {Name: "w1", Force: true}} {
+		_, err := w.service.Remove(within(t), w.now(t), r)
+		wants(t, err, cluster.ExitRefused, "database is full")
 	}
 }

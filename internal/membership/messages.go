@@ -58,6 +58,8 @@ type Request struct {
 type Plan struct {
 	Cluster string         `json:"cluster"`
 	Servers []cluster.Node `json:"servers"`
+	// NoAPI names those of them whose API server is not ready, by their own word: that it refuses is no firewall's doing.
+	NoAPI []string `json:"noAPI,omitempty"`
 	// Etcd lists the etcd nodes; none: the servers have etcd's members.
 	Etcd []cluster.Node `json:"etcd,omitempty"`
 	// Endpoints are those of an etcd that somebody else runs; none: the cluster runs

@@ -2,9 +2,11 @@ package membership
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"kuorum/internal/cluster"
@@ -14,6 +16,59 @@ import (
 // muteLife is how long a join may take before its etcd must answer. Others wait for it, since etcd takes one learner
 // at a time; but one that gets 8 GiB at 100 Mbit/s says nothing for 12 minutes.
 const muteLife = 30 * time.Minute
+
+// join is one under way.
+type join struct {
+	Name    string       `json:"name"`
+	Role    cluster.Role `json:"role"`
+	Address string       `json:"address"`
+	PeerURL string       `json:"peerURL,omitempty"` // of its member, if it gets one
+	Token   string       `json:"token"`             // ID
+	Lease   int64        `json:"lease"`
+	At      time.Time    `json:"at"` // by the clock of the server that has let it in
+	// Replaces is the node of that name that was in cluster.yaml before, and
+	// is there again when the join fails; nil: none.
+	Replaces *cluster.Node `json:"replaces,omitempty"`
+}
+
+// joins lists those under way, by name, with the revisions of their records.
+func (r *Register) joins(ctx context.Context) (map[string]join, map[string]int64, error) {
+	records, err := r.etcd.Records(ctx, joinPrefix)
+	if err != nil {
+		return nil, nil, err
+	}
+	joins, revisions := map[string]join{}, map[string]int64{}
+	for _, record := range records {
+		var j join
+		if err := json.Unmarshal(record.Value, &j); err != nil {
+			return nil, nil, fmt.Errorf("cannot read %s in etcd: %w", record.Key, err)
+		}
+		joins[j.Name], revisions[j.Name] = j, record.Revision
+	}
+	return joins, revisions, nil
+}
+
+// established are the nodes that a joining machine must be able to reach:
+// neither itself, which it may replace, nor others that still join.
+func established(nodes []cluster.Node, joins map[string]join, joining string) []cluster.Node {
+	return slices.DeleteFunc(nodes, func(n cluster.Node) bool {
+		_, under := joins[n.Name]
+		return under || n.Name == joining
+	})
+}
+
+// alive lists the names of joins whose machines still give signs of life.
+func (r *Register) alive(ctx context.Context) (map[string]bool, error) {
+	records, err := r.etcd.Records(ctx, alivePrefix)
+	if err != nil {
+		return nil, err
+	}
+	names := map[string]bool{}
+	for _, record := range records {
+		names[strings.TrimPrefix(record.Key, alivePrefix)] = true
+	}
+	return names, nil
+}
 
 func answers(r Report) bool { return r.Etcd != nil && r.Etcd.Error == "" }
 

@@ -186,36 +186,59 @@ func explainDial(err error) string {
 // servers, and of the etcd nodes that it has to do with. A port of one that is on and
 // refuses gets that patience.
 func reachAll(ctx context.Context, role cluster.Role, plan Plan, patience time.Duration) error {
-	ports := []int{agent.Port}
-	if role != cluster.RoleEtcd {
-		ports = append(ports, component.PortAPIServer)
+	enough := 1
+	if plan.serversVote() {
+		enough = cluster.Quorum(len(plan.Servers))
 	}
-	if role == cluster.RoleServer && len(plan.Etcd)+len(plan.Endpoints) == 0 {
-		ports = append(ports, component.PortEtcdPeer)
-	}
-	if err := reach(ctx, "servers", plan.Servers, ports, patience); err != nil {
+	if err := (group{"servers", plan.Servers, enough, plan.serverPorts(role)}).reach(ctx, patience); err != nil {
 		return err
 	}
 	if role == cluster.RoleServer && len(plan.Endpoints) > 0 {
 		return reachEndpoints(ctx, plan.Endpoints)
 	}
-	switch {
-	case len(plan.Etcd) == 0 || !role.MayVote():
+	if len(plan.Etcd) == 0 || !role.MayVote() {
 		return nil
-	case role == cluster.RoleEtcd:
-		return reach(ctx, "etcd nodes", plan.Etcd, []int{component.PortEtcdPeer}, patience)
 	}
-	return reach(ctx, "etcd nodes", plan.Etcd, []int{component.PortEtcdClient}, patience)
+	port := component.PortEtcdClient
+	if role == cluster.RoleEtcd {
+		port = component.PortEtcdPeer
+	}
+	return group{"etcd nodes", plan.Etcd, cluster.Quorum(len(plan.Etcd)), func(cluster.Node) []int { return []int{port} }}.reach(ctx, patience)
 }
 
-// reach is nil when this machine reaches enough of some nodes. One that is off
+func (p Plan) serversVote() bool { return len(p.Etcd)+len(p.Endpoints) == 0 }
+
+// serverPorts are those at which a machine of that role must reach a server.
+func (p Plan) serverPorts(role cluster.Role) func(cluster.Node) []int {
+	return func(server cluster.Node) []int {
+		ports := []int{agent.Port}
+		if role != cluster.RoleEtcd && !slices.Contains(p.NoAPI, server.Name) {
+			ports = append(ports, component.PortAPIServer)
+		}
+		if role == cluster.RoleServer && p.serversVote() {
+			ports = append(ports, component.PortEtcdPeer)
+		}
+		return ports
+	}
+}
+
+// group is nodes of one kind that a machine has to do with.
+type group struct {
+	what   string
+	nodes  []cluster.Node
+	enough int
+	ports  func(cluster.Node) []int
+}
+
+// reach is nil when this machine reaches enough of the nodes. One that is off
 // as a whole is the cluster's to judge; one that answers at some ports only is
 // a firewall, unless it does after a while.
-func reach(ctx context.Context, what string, nodes []cluster.Node, ports []int, patience time.Duration) error {
+func (g group) reach(ctx context.Context, patience time.Duration) error {
 	deadline := time.Now().Add(patience)
 	var wrong []string
 	reached := 0
-	for _, n := range nodes {
+	for _, n := range g.nodes {
+		ports := g.ports(n)
 		closed, refuses := knock(ctx, n, ports)
 		for (len(closed) < len(ports) || len(ports) == 1) && refuses && time.Now().Before(deadline) {
 			pause.For(ctx, knockAgain)
@@ -227,11 +250,11 @@ func reach(ctx context.Context, what string, nodes []cluster.Node, ports []int, 
 		case len(ports):
 			wrong = append(wrong, n.Name+" at "+n.Address+": "+closed[0])
 		default:
-			return unreached(what, []string{n.Name + " at " + n.Address + ": " + strings.Join(closed, ", ")})
+			return unreached(g.what, []string{n.Name + " at " + n.Address + ": " + strings.Join(closed, ", ")})
 		}
 	}
-	if reached < cluster.Quorum(len(nodes)) {
-		return unreached(what, wrong)
+	if reached < g.enough {
+		return unreached(g.what, wrong)
 	}
 	return nil
 }

@@ -1,6 +1,7 @@
 package membership
 
 import (
+	"context"
 	"crypto/rand"
 	"errors"
 	"fmt"
@@ -184,4 +185,47 @@ func TestAllTakePart(t *testing.T) {
 	}
 	voters[0].Healthy = false
 	wants(t, allTakePart(voters, server("cp2")), cluster.ExitRefused, "missing: cp1: ")
+}
+
+// TestSickServerHindersNoJoin: that nobody listens is no firewall's doing where the server's own agent knows it.
+func TestSickServerHindersNoJoin(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, 3)
+	for name, phase := range map[string]string{"cp1": "ready", "cp2": "waiting"} { // cp3 is off
+		w.lives(t, name, func(context.Context) cluster.NodeStatus {
+			return cluster.NodeStatus{Name: name, Role: cluster.RoleServer, Components: []cluster.ComponentStatus{{Name: "kube-apiserver", Phase: phase}}}
+		})
+	}
+	n := cluster.Node{Name: "w2", Role: cluster.RoleWorker}
+	plan, err := w.service.plan(within(t), w.spec, n.Name)
+	must(t, err)
+	for i, server := range plan.Servers {
+		plan.Servers[i].Address = w.local(server)
+	}
+	wants(t, reachAll(t.Context(), n.Role, plan, 0), cluster.ExitRefused, "cp1 at "+plan.Servers[0].Address+": port 6444")
+	api, err := net.Listen("tcp", fmt.Sprintf("%s:%d", plan.Servers[0].Address, component.PortAPIServer))
+	must(t, err)
+	defer func() { _ = api.Close() }()
+	must(t, reachAll(t.Context(), n.Role, plan, 0))
+}
+
+// TestServersThatDoNotVote need be no majority: one of two is lost, and another is to take its place.
+func TestServersThatDoNotVote(t *testing.T) {
+	t.Parallel()
+	_, server := lit(t, cluster.RoleServer)
+	_, member := lit(t, cluster.RoleEtcd)
+	off := cluster.Node{Name: "off", Role: cluster.RoleServer, Address: loopbackNet() + "1"}
+	for name, plan := range map[string]Plan{
+		"apart":    {Etcd: []cluster.Node{member}},
+		"external": {Endpoints: []string{component.ClientURL(member)}},
+	} {
+		for _, role := range []cluster.Role{cluster.RoleServer, cluster.RoleWorker} {
+			plan.Servers = []cluster.Node{off, server}
+			if err := reachAll(t.Context(), role, plan, 0); err != nil {
+				t.Errorf("%s, %s: %v", name, role, err)
+			}
+			plan.Servers = []cluster.Node{off}
+			wants(t, reachAll(t.Context(), role, plan, 0), cluster.ExitRefused, "does not reach the servers")
+		}
+	}
 }

@@ -12,7 +12,6 @@ import (
 	"errors"
 	"fmt"
 	"strconv"
-	"strings"
 	"time"
 
 	"kuorum/internal/cluster"
@@ -58,16 +57,18 @@ const kubernetesPrefix = "/registry/"
 type Register struct {
 	etcd *etcd.Client
 	id   string // of the cluster, where somebody else runs etcd; empty: its own etcd
+	// editing is full while an edit is under way: of a hundred at once all but one would have to begin again, and again.
+	editing chan struct{}
 }
 
 // NewRegister uses a client that stays the caller's.
-func NewRegister(client *etcd.Client) *Register { return &Register{etcd: client} }
+func NewRegister(client *etcd.Client) *Register { return NewSharedRegister(client, "") }
 
 // NewSharedRegister is one in an etcd that somebody else runs, who may have given
 // it to others too: what is not of the cluster with that ID is refused with
 // ErrForeign.
 func NewSharedRegister(client *etcd.Client, id string) *Register {
-	return &Register{etcd: client, id: id}
+	return &Register{etcd: client, id: id, editing: make(chan struct{}, 1)}
 }
 
 // Claim is Seed in an etcd that somebody else runs: it writes cluster.yaml and the
@@ -232,12 +233,21 @@ func (r *Register) Follow(ctx context.Context, changed func(*cluster.Spec)) erro
 }
 
 // edit changes cluster.yaml, and whatever else changes asks for, in one
-// transaction. change is called again when another edit came first.
+// transaction. change is called again when another edit came first, as often as that happens; it must not edit itself.
 func (r *Register) edit(ctx context.Context, verb string, change func(*cluster.Spec) (*cluster.Spec, []etcd.Change, error)) (*cluster.Spec, error) {
-	for range tries {
+	select {
+	case r.editing <- struct{}{}:
+		defer func() { <-r.editing }()
+	case <-ctx.Done():
+		return nil, &cluster.Problem{What: "cannot " + verb, Err: errBusy, Do: "try again"}
+	}
+	for try, last := 0, int64(-1); try < tries; try++ {
 		spec, revision, err := r.spec(ctx)
 		if err != nil {
 			return nil, err
+		}
+		if revision != last { // another server has got on with its edits, which are not endless
+			try, last = 0, revision
 		}
 		next, more, err := change(spec)
 		if err != nil {
@@ -342,50 +352,6 @@ func (r *Register) Marks(ctx context.Context) ([]datadir.Mark, error) {
 		}
 	}
 	return marks, nil
-}
-
-// join is one under way.
-type join struct {
-	Name    string       `json:"name"`
-	Role    cluster.Role `json:"role"`
-	Address string       `json:"address"`
-	PeerURL string       `json:"peerURL,omitempty"` // of its member, if it gets one
-	Token   string       `json:"token"`             // ID
-	Lease   int64        `json:"lease"`
-	At      time.Time    `json:"at"` // by the clock of the server that has let it in
-	// Replaces is the node of that name that was in cluster.yaml before, and
-	// is there again when the join fails; nil: none.
-	Replaces *cluster.Node `json:"replaces,omitempty"`
-}
-
-// joins lists those under way, by name, with the revisions of their records.
-func (r *Register) joins(ctx context.Context) (map[string]join, map[string]int64, error) {
-	records, err := r.etcd.Records(ctx, joinPrefix)
-	if err != nil {
-		return nil, nil, err
-	}
-	joins, revisions := map[string]join{}, map[string]int64{}
-	for _, record := range records {
-		var j join
-		if err := json.Unmarshal(record.Value, &j); err != nil {
-			return nil, nil, fmt.Errorf("cannot read %s in etcd: %w", record.Key, err)
-		}
-		joins[j.Name], revisions[j.Name] = j, record.Revision
-	}
-	return joins, revisions, nil
-}
-
-// alive lists the names of joins whose machines still give signs of life.
-func (r *Register) alive(ctx context.Context) (map[string]bool, error) {
-	records, err := r.etcd.Records(ctx, alivePrefix)
-	if err != nil {
-		return nil, err
-	}
-	names := map[string]bool{}
-	for _, record := range records {
-		names[strings.TrimPrefix(record.Key, alivePrefix)] = true
-	}
-	return names, nil
 }
 
 func encode(value any) ([]byte, error) {

@@ -163,6 +163,22 @@ func (s *Service) mayReplace(ctx context.Context, node cluster.Node, sums Remove
 	return replaceable(node, sums, members, alarms)
 }
 
+// hasRoom refuses, while etcd's database is full, what would do its harm and then fail at its first write.
+func (s *Service) hasRoom(ctx context.Context, verb string) error {
+	alarms, _ := s.Etcd.Alarms(ctx) // somebody else's etcd need not tell them; one that does not answer fails what comes next
+	if !isFull(alarms) {
+		return nil
+	}
+	return &cluster.Problem{
+		What: "cannot " + verb + " now", Why: "etcd's database is full, and cluster.yaml is in there",
+		Do: "kuorum etcd status says how to make room; then again", Exit: cluster.ExitRefused,
+	}
+}
+
+func isFull(alarms []cluster.EtcdAlarm) bool {
+	return slices.ContainsFunc(alarms, func(a cluster.EtcdAlarm) bool { return a.Kind == cluster.AlarmNoSpace })
+}
+
 // replaceable refuses what would end with one member less, or spread damage: etcd takes one learner at a time, and
 // no join while an alarm stays. sums are of the removal of the node's member.
 func replaceable(node cluster.Node, sums Removed, members []cluster.EtcdMember, alarms []cluster.EtcdAlarm) error {
@@ -171,7 +187,7 @@ func replaceable(node cluster.Node, sums Removed, members []cluster.EtcdMember, 
 			return notReplaced(node, cmp.Or(m.Name, m.ID)+" is new itself, and has no vote yet", "kuorum etcd status, and again when it votes")
 		}
 	}
-	if slices.ContainsFunc(alarms, func(a cluster.EtcdAlarm) bool { return a.Kind == cluster.AlarmNoSpace }) {
+	if isFull(alarms) {
 		return notReplaced(node, "etcd's database is full: the old one could be removed, and no new one added",
 			"kuorum etcd status says how to make room; then again. Only if its member is down or damaged, and so in the way of that: kuorum etcd remove "+node.Name+" first")
 	}

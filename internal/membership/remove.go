@@ -45,6 +45,9 @@ func (s *Service) Remove(ctx context.Context, spec *cluster.Spec, r Removal) (Re
 	if err != nil {
 		return sums, err
 	}
+	if err := s.hasRoom(ctx, "remove "+node.Name); err != nil {
+		return sums, err
+	}
 	sums.Behind = s.behind(ctx, spec, node)
 	if r.Dry {
 		return sums, nil

@@ -11,6 +11,7 @@ import (
 	"sync"
 	"time"
 
+	"kuorum/internal/advise"
 	"kuorum/internal/agent"
 	"kuorum/internal/cluster"
 	"kuorum/internal/component"
@@ -61,26 +62,24 @@ func (s *Service) Check(ctx context.Context, r Request) (Plan, error) {
 	if err := callBack(ctx, spec, r); err != nil {
 		return Plan{}, err
 	}
+	plan, err := s.plan(ctx, spec, r.Name)
+	plan.Replaces = replaces
+	return plan, err
+}
+
+// plan is whom the machine that joins under that name must reach.
+func (s *Service) plan(ctx context.Context, spec *cluster.Spec, name string) (Plan, error) {
 	joins, _, err := s.Register.joins(ctx)
 	if err != nil {
 		return Plan{}, err
 	}
-	plan := Plan{Cluster: spec.Metadata.Name, Servers: established(spec.Servers(), joins, r.Name), Replaces: replaces}
-	plan.Endpoints = spec.Spec.Etcd.External.Endpoints
+	plan := Plan{Cluster: spec.Metadata.Name, Servers: established(spec.Servers(), joins, name)}
+	plan.Endpoints, plan.NoAPI = spec.Spec.Etcd.External.Endpoints, advise.WithoutAPI(s.Agents.Reports(ctx, plan.Servers))
 	plan.Network, plan.VIPv6 = spec.Spec.Network, spec.VIPv6()
 	if spec.EtcdApart() {
-		plan.Etcd = established(spec.EtcdNodes(), joins, r.Name)
+		plan.Etcd = established(spec.EtcdNodes(), joins, name)
 	}
 	return plan, nil
-}
-
-// established are the nodes that a joining machine must be able to reach:
-// neither itself, which it may replace, nor others that still join.
-func established(nodes []cluster.Node, joins map[string]join, joining string) []cluster.Node {
-	return slices.DeleteFunc(nodes, func(n cluster.Node) bool {
-		_, under := joins[n.Name]
-		return under || n.Name == joining
-	})
 }
 
 // check is everything about a request that can be decided without changing
@@ -390,6 +389,9 @@ func (s *Service) removeDead(ctx context.Context, name string) (cluster.Node, er
 		return node, nil
 	}
 	if _, err := s.guard(ctx, spec, node, false); err != nil {
+		return node, err
+	}
+	if err := s.hasRoom(ctx, "replace "+name); err != nil {
 		return node, err
 	}
 	return node, s.removeMember(ctx, node)

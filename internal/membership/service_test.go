@@ -33,12 +33,13 @@ func TestEditsAreNotLost(t *testing.T) {
 		t.Fatalf("a second seed replaced the first: %s", got.Metadata.Name)
 	}
 	ctx := within(t)
-	const writers = 4
+	const writers = 40 // as by a tool that lets all machines join at once, at any server
+	registers := []*Register{r, NewRegister(w.service.Etcd), NewRegister(w.service.Etcd)}
 	failed := make([]error, writers)
 	var all sync.WaitGroup
 	for i := range writers {
 		all.Go(func() {
-			_, failed[i] = r.edit(ctx, "test", func(spec *cluster.Spec) (*cluster.Spec, []etcd.Change, error) {
+			_, failed[i] = registers[i%len(registers)].edit(ctx, "test", func(spec *cluster.Spec) (*cluster.Spec, []etcd.Change, error) {
 				next, err := spec.With(cluster.Node{Name: fmt.Sprintf("x%d", i), Role: cluster.RoleWorker})
 				return next, []etcd.Change{{Key: fmt.Sprintf("/kuorum/test/%d", i), Value: []byte("x")}}, err
 			})
