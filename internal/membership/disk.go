@@ -94,7 +94,7 @@ func removeKeys(dir string) error {
 	if _, err := os.Stat(filepath.Join(dir, nameFile)); err == nil {
 		return nil
 	}
-	for _, pattern := range []string{keysDir + "/*", "*.conf"} {
+	for _, pattern := range []string{keysDir + "/*", "*.conf", "encryption.yaml", ".tmp-*"} {
 		names, _ := fs.Glob(os.DirFS(dir), pattern) // it is a good one
 		for _, name := range names {
 			if err := os.RemoveAll(filepath.Join(dir, name)); err != nil {
@@ -204,6 +204,7 @@ func leaveLocked(dir, data string) error {
 	if err := errors.Join(moveContent(keys, filepath.Join(etc, keysDir)), moveContent(dir, etc, leavingFile, keysDir)); err != nil {
 		return err
 	}
+	_ = host.SyncDir(keys)  // the note that this is to be done may be on another disk
 	_ = syscall.Rmdir(keys) // a link or a mount point stays for those of the next node
 	if err := errors.Join(putAway(data, etcdDir, ""), putAway(data, historyDir, ""), host.RemoveFile(filepath.Join(data, component.WireGuardKey))); err != nil {
 		return err

@@ -256,7 +256,10 @@ func TestKeysOnAnotherDisk(t *testing.T) {
 func TestFailedJoinLeavesNoKeys(t *testing.T) {
 	t.Parallel()
 	server, dir := testDisk(t), t.TempDir()
-	server.Files = append(server.Files, pki.File{Path: "admin.conf", Data: []byte("secret"), Mode: 0o600})
+	set, err := pki.NewSet(time.Now())
+	must(t, err)
+	server.Files, err = set.NodeFiles(server.Spec, server.Spec.Servers()[0], time.Now())
+	must(t, err)
 	noKeys := func(when string) {
 		t.Helper()
 		for _, f := range server.Files {

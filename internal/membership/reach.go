@@ -186,40 +186,46 @@ func explainDial(err error) string {
 // servers, and of the etcd nodes that it has to do with. A port of one that is on and
 // refuses gets that patience.
 func reachAll(ctx context.Context, role cluster.Role, plan Plan, patience time.Duration) error {
-	enough := 1
-	if plan.serversVote() {
-		enough = cluster.Quorum(len(plan.Servers))
-	}
-	if err := (group{"servers", plan.Servers, enough, plan.serverPorts(role)}).reach(ctx, patience); err != nil {
+	if err := reachServers(ctx, role, plan, patience); err != nil {
 		return err
 	}
 	if role == cluster.RoleServer && len(plan.Endpoints) > 0 {
 		return reachEndpoints(ctx, plan.Endpoints)
 	}
-	if len(plan.Etcd) == 0 || !role.MayVote() {
+	members := group{"etcd nodes", plan.Etcd, cluster.Quorum(len(plan.Etcd))}
+	switch {
+	case len(plan.Etcd) == 0 || !role.MayVote():
 		return nil
+	case role == cluster.RoleEtcd:
+		return members.reach(ctx, []int{component.PortEtcdPeer}, patience)
 	}
-	port := component.PortEtcdClient
-	if role == cluster.RoleEtcd {
-		port = component.PortEtcdPeer
-	}
-	return group{"etcd nodes", plan.Etcd, cluster.Quorum(len(plan.Etcd)), func(cluster.Node) []int { return []int{port} }}.reach(ctx, patience)
+	return members.reach(ctx, []int{component.PortEtcdClient}, patience)
 }
 
-func (p Plan) serversVote() bool { return len(p.Etcd)+len(p.Endpoints) == 0 }
-
-// serverPorts are those at which a machine of that role must reach a server.
-func (p Plan) serverPorts(role cluster.Role) func(cluster.Node) []int {
-	return func(server cluster.Node) []int {
-		ports := []int{agent.Port}
-		if role != cluster.RoleEtcd && !slices.Contains(p.NoAPI, server.Name) {
-			ports = append(ports, component.PortAPIServer)
-		}
-		if role == cluster.RoleServer && p.serversVote() {
+// reachServers takes one of them, and a quorum where they vote. Who needs the API must reach one that serves it, if there is any.
+func reachServers(ctx context.Context, role cluster.Role, plan Plan, patience time.Duration) error {
+	ports, enough := []int{agent.Port}, 1
+	if len(plan.Etcd)+len(plan.Endpoints) == 0 {
+		enough = cluster.Quorum(len(plan.Servers))
+		if role == cluster.RoleServer {
 			ports = append(ports, component.PortEtcdPeer)
 		}
-		return ports
 	}
+	var serving, others []cluster.Node
+	for _, n := range plan.Servers {
+		if role == cluster.RoleEtcd || slices.Contains(plan.NoAPI, n.Name) {
+			others = append(others, n)
+		} else {
+			serving = append(serving, n)
+		}
+	}
+	if len(serving) == 0 {
+		return group{"servers", others, enough}.reach(ctx, ports, patience)
+	}
+	if err := (group{"servers", others, 0}).reach(ctx, ports, patience); err != nil {
+		return err
+	}
+	return group{"servers", serving, max(1, enough-len(others))}.reach(ctx, append(ports, component.PortAPIServer), patience)
 }
 
 // group is nodes of one kind that a machine has to do with.
@@ -227,18 +233,16 @@ type group struct {
 	what   string
 	nodes  []cluster.Node
 	enough int
-	ports  func(cluster.Node) []int
 }
 
 // reach is nil when this machine reaches enough of the nodes. One that is off
 // as a whole is the cluster's to judge; one that answers at some ports only is
 // a firewall, unless it does after a while.
-func (g group) reach(ctx context.Context, patience time.Duration) error {
+func (g group) reach(ctx context.Context, ports []int, patience time.Duration) error {
 	deadline := time.Now().Add(patience)
 	var wrong []string
 	reached := 0
 	for _, n := range g.nodes {
-		ports := g.ports(n)
 		closed, refuses := knock(ctx, n, ports)
 		for (len(closed) < len(ports) || len(ports) == 1) && refuses && time.Now().Before(deadline) {
 			pause.For(ctx, knockAgain)

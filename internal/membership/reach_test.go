@@ -207,6 +207,7 @@ func TestSickServerHindersNoJoin(t *testing.T) {
 	must(t, err)
 	defer func() { _ = api.Close() }()
 	must(t, reachAll(t.Context(), n.Role, plan, 0))
+	wants(t, reachAll(t.Context(), cluster.RoleServer, plan, 0), cluster.ExitRefused, "cp2 at "+plan.Servers[1].Address+": port 2380")
 }
 
 // TestServersThatDoNotVote need be no majority: one of two is lost, and another is to take its place.
@@ -224,8 +225,10 @@ func TestServersThatDoNotVote(t *testing.T) {
 			if err := reachAll(t.Context(), role, plan, 0); err != nil {
 				t.Errorf("%s, %s: %v", name, role, err)
 			}
-			plan.Servers = []cluster.Node{off}
-			wants(t, reachAll(t.Context(), role, plan, 0), cluster.ExitRefused, "does not reach the servers")
+			sick := plan
+			sick.NoAPI = []string{server.Name} // the only one that works is behind a firewall
+			wants(t, reachAll(t.Context(), role, sick, 0), cluster.ExitRefused, "does not reach the servers")
+			must(t, reachAll(t.Context(), cluster.RoleEtcd, sick, 0))
 		}
 	}
 }
