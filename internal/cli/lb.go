@@ -15,6 +15,7 @@ import (
 	"kuorum/internal/cluster"
 	"kuorum/internal/component"
 	"kuorum/internal/loadbalancer"
+	"kuorum/internal/pki"
 )
 
 // foreignBalancer is what people say about a balancer of their own.
@@ -140,7 +141,7 @@ func (a *app) balancerFiles(b foreignBalancer, names []string) error {
 // certified tells whether the certificates of the API servers name an address.
 func certified(spec *cluster.Spec, address netip.Addr) bool {
 	return address.IsLoopback() || spec.IsEndpoint(address) ||
-		slices.ContainsFunc(spec.KubernetesNodes(), func(n cluster.Node) bool { return n.Address == address.String() })
+		slices.ContainsFunc(pki.APINodes(spec), func(n cluster.Node) bool { return n.Address == address.String() })
 }
 
 // balancedSpec is the cluster of a file, or the chosen one.

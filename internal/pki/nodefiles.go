@@ -60,6 +60,16 @@ func (s *Set) nodeFiles(spec *cluster.Spec, node cluster.Node, now time.Time) ([
 	return sorted(files), nil
 }
 
+// namedWorkers keeps an API server's certificate small: Java takes none beyond 32 KiB, which 670 long names would fill.
+const namedWorkers = 100
+
+// APINodes are those whose names and addresses the certificates of API servers have: the servers, and the first workers.
+// Nodes and pods do not look for the API at a worker.
+func APINodes(spec *cluster.Spec) []cluster.Node {
+	workers := spec.Workers()
+	return append(spec.Servers(), workers[:min(len(workers), namedWorkers)]...)
+}
+
 // makeItem issues a certificate and lays it out.
 func (s *Set) makeItem(i item, context string, now time.Time) ([]File, error) {
 	pair, err := s.authority(i.by).Issue(i.req.lasting(now, s.leafLife()))

@@ -134,11 +134,7 @@ func earlierAddresses(spec *cluster.Spec, name string) ([]netip.Addr, error) {
 	return earlier, nil
 }
 
-// namedWorkers is how many workers an API server's certificate names, the first of cluster.yaml. Java takes none
-// beyond 32 KiB, which 670 long names would fill. Nodes and pods do not look for the API at a worker.
-const namedWorkers = 100
-
-// nameAPIServer lists what clients call an API server. The nodes of Kubernetes
+// nameAPIServer lists what clients call an API server. All APINodes
 // are in it, not only this one: each node's balancer passes TLS through to any API
 // server, which must then answer to the name that the client dialled.
 func (p *plan) nameAPIServer(spec *cluster.Spec, addresses map[string]netip.Addr) error {
@@ -154,8 +150,7 @@ func (p *plan) nameAPIServer(spec *cluster.Spec, addresses map[string]netip.Addr
 		"kubernetes", "kubernetes.default", "kubernetes.default.svc", "kubernetes.default.svc." + domain, "localhost",
 	}
 	p.apiIPs = []netip.Addr{netip.MustParseAddr("127.0.0.1"), netip.IPv6Loopback(), service}
-	workers := spec.Workers()
-	for _, n := range append(spec.Servers(), workers[:min(len(workers), namedWorkers)]...) {
+	for _, n := range APINodes(spec) {
 		p.apiNames = append(p.apiNames, n.Name)
 		p.apiIPs = append(p.apiIPs, addresses[n.Name])
 	}
