@@ -164,6 +164,7 @@ func TestAsRoot(t *testing.T) {
 	}{
 		{nil, []string{"kuorum", "up", "--servers", "1"}, "sudo " + exe + " up --servers 1"},
 		{map[string]string{"KUORUM_STATE": "/my labs", "PATH": "/bin"}, []string{"kuorum", "list"}, "sudo env 'KUORUM_STATE=/my labs' " + exe + " list"},
+		{map[string]string{"https_proxy": "http://me:secret@p", "HOME": "/home/me", "KUBECONFIG": "k"}, []string{"kuorum", "up"}, "sudo --preserve-env=https_proxy env KUBECONFIG=k " + exe + " up"},
 		{nil, []string{"/bin/kubectl", "get", "-o", "jsonpath={.items}", "", "it's"}, "sudo " + exe + ` kubectl get -o 'jsonpath={.items}' '' 'it'\''s'`},
 	} {
 		a, _, _ := testApp(t, tc.env)

@@ -21,6 +21,7 @@ import (
 	"kuorum/internal/cluster"
 	"kuorum/internal/component"
 	"kuorum/internal/lab"
+	"kuorum/internal/registry"
 )
 
 // Process is what this process was given.
@@ -128,6 +129,9 @@ func (a *app) asRoot() string {
 	}
 	if len(words) > 1 {
 		words = slices.Insert(words, 1, "env")
+	}
+	if kept := slices.DeleteFunc(registry.WayVariables(), func(name string) bool { return a.process.Env(name) == "" }); len(kept) > 0 {
+		words = slices.Insert(words, 1, "--preserve-env="+strings.Join(kept, ",")) // by name: a proxy's URL may have a password
 	}
 	words = append(words, exe)
 	words = append(words, arguments(a.process.Args)...)

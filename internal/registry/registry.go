@@ -108,8 +108,11 @@ func guarded(dial func(ctx context.Context, network, address string) (net.Conn, 
 }
 
 // Variables are those of the environment that say how registries are reached and trusted, and with which credentials.
-func Variables() []string {
-	return []string{"HTTPS_PROXY", "https_proxy", "HTTP_PROXY", "http_proxy", "NO_PROXY", "no_proxy", "SSL_CERT_FILE", "SSL_CERT_DIR", "HOME", "DOCKER_CONFIG"}
+func Variables() []string { return append(WayVariables(), "HOME", "DOCKER_CONFIG") }
+
+// WayVariables are Variables but those of credentials: what holds for all users of a computer.
+func WayVariables() []string {
+	return []string{"HTTPS_PROXY", "https_proxy", "HTTP_PROXY", "http_proxy", "NO_PROXY", "no_proxy", "SSL_CERT_FILE", "SSL_CERT_DIR"}
 }
 
 const (
