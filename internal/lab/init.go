@@ -159,7 +159,7 @@ func build(plan blueprint) error {
 	if err := furnishVar(); err != nil {
 		return fmt.Errorf("cannot make the machine's /var: %w", err)
 	}
-	return linkTools(plan.Tools)
+	return linkTools(programPath, plan.Tools)
 }
 
 // furnishVar gives /var, which begins empty, what programs expect there (FHS 3.0, chapter 5). The links are relative,
@@ -202,11 +202,14 @@ const (
 func StandIns() []string { return []string{Journalctl, Systemctl} }
 
 // linkTools lets people on a machine's console call our program by the names
-// of the tools in it. A program of that name that the host has is left alone.
-func linkTools(names []string) error {
+// of the tools in it. A program of that name that the host has is left alone; a link is not, which may lead to k3s, or to a mount that machines lack.
+func linkTools(program string, names []string) error {
 	for _, name := range names {
-		path := filepath.Join(filepath.Dir(programPath), name)
-		if err := os.Symlink(programPath, path); err != nil && !errors.Is(err, fs.ErrExist) {
+		path := filepath.Join(filepath.Dir(program), name)
+		if to, err := os.Readlink(path); err == nil && to != program {
+			_ = os.Remove(path) // on the machine's own disk; if not, it stays
+		}
+		if err := os.Symlink(program, path); err != nil && !errors.Is(err, fs.ErrExist) {
 			return fmt.Errorf("cannot link %s: %w", path, err)
 		}
 	}

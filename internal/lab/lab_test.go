@@ -354,3 +354,16 @@ func TestNoMachineOfAnotherBundle(t *testing.T) {
 		t.Errorf("got %v", err)
 	}
 }
+
+// TestToolsAreOursOnAMachine where the host has but a link of that name, as Docker Desktop and k3s make them.
+func TestToolsAreOursOnAMachine(t *testing.T) {
+	t.Chdir(t.TempDir())
+	if err := errors.Join(os.Symlink("/mnt/wsl/kubectl", "kubectl"), os.WriteFile("ctr", nil, 0o755), linkTools("kuorum", []string{"kubectl", "ctr", "etcdctl"})); err != nil {
+		t.Fatal(err)
+	}
+	for name, want := range map[string]string{"kubectl": "kuorum", "etcdctl": "kuorum", "ctr": ""} {
+		if to, _ := os.Readlink(name); to != want {
+			t.Errorf("%s leads to %q, want %q", name, to, want)
+		}
+	}
+}

@@ -96,8 +96,10 @@ func (d *daemon) relayImages(ctx context.Context) error {
 		return fmt.Errorf("cannot listen for machines that want images: %w", err)
 	}
 	outside := os.NewFile(outsideFD, "outside")
-	server := &http.Server{ReadHeaderTimeout: 5 * time.Second, Handler: registry.NewRelay(func(ctx context.Context, network, address string) (net.Conn, error) {
-		return host.DialIn(ctx, outside, network, address)
+	server := &http.Server{ReadHeaderTimeout: 5 * time.Second, Handler: registry.NewRelay(func(ctx context.Context, _, address string) (net.Conn, error) {
+		return eitherFamily(ctx, func(ctx context.Context, network string) (net.Conn, error) {
+			return host.DialIn(ctx, outside, network, address)
+		})
 	})}
 	context.AfterFunc(ctx, func() { _ = server.Close() })
 	if err := server.Serve(ln); !errors.Is(err, http.ErrServerClosed) {
@@ -234,6 +236,45 @@ func (d *daemon) agentOf(name string) (*agent.Client, error) {
 		d.named[name] = agents.With(func(config *tls.Config) *tls.Config { return pki.NamedTLS(config, name) })
 	}
 	return d.named[name], nil
+}
+
+// headStart is that of IPv4 (RFC 8305, 8).
+const headStart = 250 * time.Millisecond
+
+// eitherFamily connects by IPv4, or by IPv6 if that is sooner: a VPN may drop all of one without a word. net.Dialer would
+// do so in goroutines, which are in the lab's network.
+func eitherFamily(ctx context.Context, dial func(ctx context.Context, network string) (net.Conn, error)) (net.Conn, error) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	waiting, begin := context.WithTimeout(ctx, headStart)
+	defer begin()
+	var six net.Conn
+	var sixErr error
+	var other sync.WaitGroup
+	other.Go(func() {
+		<-waiting.Done()
+		if sixErr = ctx.Err(); sixErr != nil {
+			return
+		}
+		if six, sixErr = dial(ctx, "tcp6"); sixErr == nil {
+			cancel()
+		}
+	})
+	four, err := dial(ctx, "tcp4")
+	if err == nil {
+		cancel()
+	}
+	begin()
+	other.Wait()
+	switch {
+	case err != nil && sixErr != nil:
+		return nil, fmt.Errorf("%w; by IPv6: %w", err, sixErr)
+	case sixErr != nil:
+		return four, nil
+	case err == nil:
+		_ = four.Close() // nothing was written
+	}
+	return six, nil
 }
 
 func socketPair() (net.Conn, *os.File, error) {

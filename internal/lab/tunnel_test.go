@@ -12,6 +12,7 @@ import (
 	"os"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"kuorum/internal/cluster"
@@ -162,5 +163,36 @@ func TestDialEndsWithItsContext(t *testing.T) {
 	cancel()
 	if _, err := io.ReadFull(conn, make([]byte, len("hello "))); err != nil {
 		t.Errorf("the connection ended with the context of Dial: %v", err)
+	}
+}
+
+// TestEitherFamily: one that says nothing costs a quarter of a second at most.
+func TestEitherFamily(t *testing.T) {
+	for name, c := range map[string]struct {
+		four, six string
+		connects  bool
+		takes     time.Duration
+	}{
+		"IPv6 is dropped": {"answers", "silent", true, 0},
+		"IPv4 is dropped": {"silent", "answers", true, headStart},
+		"IPv6 alone":      {"refuses", "answers", true, 0},
+		"neither":         {"refuses", "refuses", false, 0},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			begun := time.Now()
+			conn, err := eitherFamily(t.Context(), func(ctx context.Context, network string) (net.Conn, error) {
+				switch map[string]string{"tcp4": c.four, "tcp6": c.six}[network] {
+				case "answers":
+					conn, _ := net.Pipe()
+					return conn, nil
+				case "silent":
+					<-ctx.Done()
+				}
+				return nil, errors.New("no connection")
+			})
+			if (conn != nil) != c.connects || (err == nil) != c.connects || time.Since(begun) != c.takes {
+				t.Errorf("%s: %v, %v after %v", name, conn, err, time.Since(begun))
+			}
+		})
 	}
 }
