@@ -82,6 +82,9 @@ func (a *app) agent(ctx context.Context, options node.Options) error {
 			a.logger().Warn("pods may outlive this node's programs", "error", err)
 		}
 	}
+	if err := host.ShareOpenFiles(); err != nil {
+		a.logger().Warn("pods may have few open files", "error", err)
+	}
 	options.Version, options.Kuorum, options.Log, options.Stop = release, exe, a.logger(), ctx.Done()
 	options.Pinger = supervise.NewPinger(a.process.Env)
 	return node.Run(running, options)

@@ -158,6 +158,33 @@ func OutlivePods() error {
 	return nil
 }
 
+// ShareOpenFiles lets the programs that this process will start, and so pods, have as many open files as it may have, up to a million.
+// They would get the soft limit that it has begun with, mostly 1,024; more than a million some programs take for a loop's bound.
+func ShareOpenFiles() error {
+	var limit syscall.Rlimit
+	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit); err != nil {
+		return fmt.Errorf("cannot read the limit of open files: %w", err)
+	}
+	limit.Cur = min(limit.Max, 1<<20)
+	if err := syscall.Setrlimit(syscall.RLIMIT_NOFILE, &limit); err != nil { // from now on Go hands this one on
+		return fmt.Errorf("cannot raise the limit of open files: %w", err)
+	}
+	return nil
+}
+
+// AnswerAsGateway has links answer pods that ask for their gateway, which is in no subnet. With arp_ignore 2, as some
+// VPNs set it, they do not; 1 keeps the rest of that.
+func AnswerAsGateway() (err error) {
+	settings := os.DirFS("/proc/sys")
+	pods, _ := fs.Glob(settings, "net/ipv4/conf/veth*/arp_ignore") // of a link's own and that of all the greater counts
+	for _, setting := range append(pods, "net/ipv4/conf/all/arp_ignore", "net/ipv4/conf/default/arp_ignore") {
+		if now, _ := fs.ReadFile(settings, setting); firstLine(now) == "2" {
+			err = errors.Join(err, Sysctl(setting, "1"))
+		}
+	}
+	return err
+}
+
 // DialIn connects from another network namespace, of which it is given the file (/proc/PID/ns/net), and looks names up there.
 func DialIn(ctx context.Context, namespace *os.File, network, address string) (conn net.Conn, err error) {
 	dialer := net.Dialer{

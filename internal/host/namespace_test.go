@@ -35,7 +35,7 @@ func TestMain(m *testing.M) {
 }
 
 func runCheck(name string) int {
-	checks := map[string]func() error{"disk": checkBadDisk, "switch": checkSwitch, "idle": checkIdle, "outlive": checkOutlive}
+	checks := map[string]func() error{"disk": checkBadDisk, "switch": checkSwitch, "idle": checkIdle, "outlive": checkOutlive, "files": checkOpenFiles}
 	own, err := os.Readlink("/proc/self/ns/net")
 	if err == nil && own == os.Getenv(helperHost) {
 		err = errors.New("this is the host's network")
@@ -121,6 +121,27 @@ func checkOutlive() error {
 	}
 	if child, err := exec.Command("cat", "/proc/self/oom_score_adj").Output(); err != nil || string(child) != "-999\n" {
 		return fmt.Errorf("a child has the value %q, %w", child, err)
+	}
+	return nil
+}
+
+// TestChildrenHaveOpenFiles, whatever the shell has that this process comes from.
+func TestChildrenHaveOpenFiles(t *testing.T) {
+	cmd := helper("files", "", "")
+	cmd.Path, cmd.Args = "/bin/sh", []string{"sh", "-ec", `ulimit -Sn 256; ulimit -Hn 1000; exec "$0"`, fmt.Sprintf("/proc/%d/exe", os.Getpid())}
+	runtime.LockOSThread() // Pdeathsig is the thread's
+	defer runtime.UnlockOSThread()
+	if out, err := cmd.CombinedOutput(); err != nil {
+		t.Errorf("%v:\n%s", err, out)
+	}
+}
+
+func checkOpenFiles() error {
+	if err := ShareOpenFiles(); err != nil {
+		return err
+	}
+	if child, err := exec.Command("sh", "-c", "ulimit -Sn").Output(); err != nil || string(child) != "1000\n" {
+		return fmt.Errorf("a child may have %q, %w", child, err)
 	}
 	return nil
 }

@@ -63,7 +63,7 @@ func servePods(m component.Machine) error {
 	if err != nil {
 		return fmt.Errorf("cannot read the DNS address: %w", err)
 	}
-	return errors.Join(host.Sysctl("net/ipv4/ip_forward", "1"), forwardIPv6(m), host.AddLoopbackAddress(dns))
+	return errors.Join(host.Sysctl("net/ipv4/ip_forward", "1"), forwardIPv6(m), host.AnswerAsGateway(), host.AddLoopbackAddress(dns))
 }
 
 // forwardIPv6 is for machines whose pods have that too.

@@ -237,6 +237,7 @@ func TestPodNetworkHeals(t *testing.T) {
 	lastRule := func(chain string) string {
 		return fmt.Sprintf("nft delete rule %[1]s handle $(nft -a list chain %[1]s | awk '/handle/ {last = $NF} END {print last}')", chain)
 	}
+	defer l.on(t, "cp2", "sysctl", "-w", "net.ipv4.conf.all.arp_ignore=0")
 	for _, damage := range []string{
 		// flanneld needs no agent for that, which would wait the longer the more often it happens.
 		`agent=$(pgrep -f '^[^ ]*kuorum agent'); kill -STOP $agent; trap "kill -CONT $agent" EXIT; ip link delete flannel.1; ` +
@@ -253,6 +254,7 @@ func TestPodNetworkHeals(t *testing.T) {
 		"rm /etc/cni/net.d/00-kuorum.conflist",
 		"ip address delete 169.254.20.10/32 dev lo",
 		"sysctl -w net.ipv4.ip_forward=0",
+		"echo 2 | tee /proc/sys/net/ipv4/conf/all/arp_ignore /proc/sys/net/ipv4/conf/veth*/arp_ignore; ip neighbour flush to 10.244.0.0/16; ip -all netns exec ip neighbour flush all",
 	} {
 		t.Run(damage, func(t *testing.T) {
 			l.on(t, "cp2", "sh", "-ec", damage)
