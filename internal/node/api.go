@@ -96,10 +96,10 @@ func (a *Agent) serves() int32 {
 const changePatience = 20 * time.Second
 
 // makeWay ends the agent in its turn. Its API server takes seconds to lose its clients: a join or a removal
-// that has begun meanwhile gets changePatience to end first.
-func (a *Agent) makeWay(ctx context.Context) {
+// that has begun meanwhile gets changePatience to end first. own is how many of the changes are the caller's.
+func (a *Agent) makeWay(ctx context.Context, own int32) {
 	a.freeAPI(ctx)
-	await(ctx, changePatience, func() bool { return a.serves() == 0 })
+	await(ctx, changePatience, func() bool { return a.serves() <= own })
 	a.readAgain()
 }
 

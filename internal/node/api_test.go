@@ -171,7 +171,7 @@ func TestTurnWaitsForAChange(t *testing.T) {
 			a, begun := &Agent{reread: make(chan struct{}, 1)}, time.Now()
 			a.changes.Add(1)
 			time.AfterFunc(takes, func() { a.changes.Add(-1) })
-			go a.makeWay(t.Context())
+			go a.makeWay(t.Context(), 0)
 			if <-a.reread; time.Since(begun).Truncate(time.Second) != want {
 				t.Errorf("beside a change of %v the agent ends after %v", takes, time.Since(begun))
 			}

@@ -294,8 +294,11 @@ func (a *Agent) finishJoin(ctx context.Context) {
 		if a.member != nil {
 			a.retry(ctx, "note that this node needs a new etcd member", func(context.Context) error { return membership.NoteTakenBack(a.etc) })
 		}
+		if ctx.Err() != nil {
+			return
+		}
 	}
-	if err := membership.Joined(component.EtcDir); err != nil {
+	if err := membership.Joined(a.etc); err != nil {
 		a.options.Log.Error("cannot note that this node has joined", "error", err)
 	}
 	close(a.complete)

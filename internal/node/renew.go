@@ -255,8 +255,7 @@ func (a *Agent) keysAPI(mux *http.ServeMux) {
 			return
 		}
 		answer(w, nothing{})
-		a.freeAPI(r.Context())
-		a.readAgain()
+		a.makeWay(context.WithoutCancel(r.Context()), 1)
 	})
 	if a.server == nil {
 		return

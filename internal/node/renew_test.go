@@ -139,6 +139,30 @@ func TestRotationOverTheAPI(t *testing.T) {
 	}
 }
 
+// TestRotationWaitsForAChange that begins when the node has its turn.
+func TestRotationWaitsForAChange(t *testing.T) {
+	t.Parallel()
+	v := newVillageApart(t, 1)
+	if err := v.post(t, "admin", "cp1", order{keyring.BeginPath, nothing{}, nil}); err != nil {
+		t.Fatal(err)
+	}
+	r, w1 := v.survey(t), v.agents["w1"]
+	from, _ := v.spec.Node(r.From)
+	w1.changes.Store(2) // the order itself, and one to withdraw; a worker takes no turn
+	for _, name := range []string{"cp1", "cp2", "w1"} {
+		if err := v.post(t, "admin", name, order{keyring.RotationPath, keyring.Order{Phase: keyring.PhaseTrust, New: r.New, From: from.Address}, nil}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	select {
+	case <-w1.reread:
+		t.Fatal("the agent ends in the middle of it")
+	case <-time.After(time.Second):
+	}
+	w1.changes.Add(-1)
+	v.reread(t, "w1")
+}
+
 func (v *village) survey(t *testing.T) keyring.Rotation {
 	t.Helper()
 	var reports []cluster.NodeReport

@@ -123,7 +123,7 @@ func (a *Agent) useTurn(ctx context.Context, register *membership.Register, prep
 	}
 	a.options.Log.Info("it is this node's turn to replace what is outdated")
 	a.yieldOutdated(ctx, *a.stale.Load()...)
-	a.makeWay(ctx)
+	a.makeWay(ctx, 0)
 	return ""
 }
 

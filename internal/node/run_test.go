@@ -12,6 +12,7 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"os"
 	"path/filepath"
 	"strconv"
 	"strings"
@@ -293,6 +294,34 @@ func TestLearnerTakenBack(t *testing.T) {
 	go r.agent.finishJoin(t.Context())
 	if got := <-r.agent.startOver; got != want {
 		t.Errorf("got %+v", got)
+	}
+}
+
+// TestLearnerTakenBackOnAFullDisk: an agent that ends before it could note that leaves the join to the next.
+func TestLearnerTakenBackOnAFullDisk(t *testing.T) {
+	t.Parallel()
+	others := http.NewServeMux()
+	web := httptest.NewUnstartedServer(others)
+	r := astray(t, web.Listener.Addr())
+	r.agent.complete = make(chan struct{})
+	r.agent.member.metrics = etcd.WatchMetrics("http://127.0.0.1:1")
+	others.HandleFunc("POST "+membership.ProgressPath, agent.Handle(func(*http.Request, membership.Report) (membership.Progress, error) {
+		return membership.Progress{}, &cluster.Problem{What: "the join was taken back", Exit: cluster.ExitRefused}
+	}))
+	others.HandleFunc("GET "+membership.SpecPath, agent.Handle(func(*http.Request, nothing) (*cluster.Spec, error) { return r.spec, nil }))
+	r.start(t, web)
+	if err := os.MkdirAll(filepath.Join(r.agent.etc, "rejoin/x"), 0o755); err != nil { // nothing can be renamed to it
+		t.Fatal(err)
+	}
+	ctx, end := context.WithCancel(t.Context())
+	r.agent.options.Log = slog.New(slog.NewTextHandler(t.Output(), &slog.HandlerOptions{ReplaceAttr: func(_ []string, a slog.Attr) slog.Attr {
+		if a.Key == "step" && strings.Contains(a.Value.String(), "needs a new etcd member") {
+			end()
+		}
+		return a
+	}}))
+	if r.agent.finishJoin(ctx); r.agent.joined() {
+		t.Error("it has joined")
 	}
 }
 
