@@ -57,7 +57,7 @@ func (s site) balancerTree(n cluster.Node) []File {
 // anyInterface stands in keepalived's file until the machine knows its own.
 const anyInterface = "eth0"
 
-// balancerFile is one that kuorum lb config prints too.
+// balancerFile is one that kuorum lb config prints too; for several zones with --check.
 func (s site) balancerFile(n cluster.Node, kind loadbalancer.Kind) []byte {
 	files, err := loadbalancer.Render(s.balancerPlan(n), kind)
 	if err != nil {

@@ -276,7 +276,7 @@ func (s *ruleSet) keep(ctx context.Context, log *slog.Logger) bool {
 const bypassPatience = 5 * time.Second
 
 // Bypass leaves new connections with the API to kube-proxy, since the balancer is about to stop or has no address, until end is called,
-// once, and that of every other Bypass. Both wait for nft while ctx lasts, and log what fails: Run tries that again. t may be nil: then there are no rules.
+// once, and that of every other Bypass. Both wait for nft, also for a call that Run has begun, and log what fails: Run tries that again. t may be nil: then there are no rules.
 func (t *Tables) Bypass(ctx context.Context) (end func()) {
 	if t == nil {
 		return func() {}
