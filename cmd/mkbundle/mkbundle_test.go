@@ -2,6 +2,7 @@ package main
 
 import (
 	"archive/tar"
+	"bufio"
 	"bytes"
 	"context"
 	"encoding/json"
@@ -9,9 +10,11 @@ import (
 	"io"
 	"io/fs"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -366,5 +369,34 @@ func TestInterruptedBuild(t *testing.T) {
 	}
 	if _, err := os.Stat(half); !errors.Is(err, fs.ErrNotExist) {
 		t.Errorf("half a part is left: %v", err)
+	}
+}
+
+// TestKilledBuild: no compiler writes on into the next one's directory.
+func TestKilledBuild(t *testing.T) {
+	const role = "MKBUNDLE_TEST_COMPILER"
+	if notes := os.Getenv(role); notes != "" {
+		_, _ = output(t.Context(), ".", "sh", "-c", `exec 2>&- >"$0"; trap 'echo ended; exit' TERM; echo begun; for i in $(seq 2000); do sleep 0.01; done`, notes)
+		return
+	}
+	notes := filepath.Join(t.TempDir(), "notes")
+	if err := syscall.Mkfifo(notes, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	build := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^TestKilledBuild$")
+	build.Env = append(os.Environ(), role+"="+notes)
+	if err := build.Start(); err != nil {
+		t.Fatal(err)
+	}
+	compiler, err := os.Open(notes)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer compiler.Close()
+	lines := bufio.NewScanner(compiler)
+	lines.Scan()
+	_, _ = build.Process.Kill(), build.Wait()
+	if lines.Scan(); lines.Text() != "ended" {
+		t.Error("the compiler has gone on")
 	}
 }

@@ -44,10 +44,14 @@ func kubernetesPin(t *testing.T) string {
 }
 
 // The release of Kubernetes is decided in one place. A replace that is
-// forgotten in an upgrade would link two releases into one program.
+// forgotten in an upgrade would link two releases into one program, or have an old suite judge a new one.
 func TestUpstreamKubernetesIsOneRelease(t *testing.T) {
-	want := kubernetesPin(t)
-	m := readGoMod(t, "../../upstream/kubernetes")
+	for _, dir := range []string{"upstream/kubernetes", "test/conformance"} {
+		t.Run(dir, func(t *testing.T) { isOfRelease(t, readGoMod(t, "../../"+dir), kubernetesPin(t)) })
+	}
+}
+
+func isOfRelease(t *testing.T, m goMod, want string) {
 	replaced := map[string]bool{}
 	for _, r := range m.Replace {
 		replaced[r.Old.Path] = true
@@ -61,6 +65,9 @@ func TestUpstreamKubernetesIsOneRelease(t *testing.T) {
 	for _, r := range m.Require {
 		if r.Version == "v0.0.0" && !replaced[r.Path] {
 			t.Errorf("%s has no version of its own and no replacement", r.Path)
+		}
+		if release := "v1" + strings.TrimPrefix(want, "v0"); r.Path == "k8s.io/kubernetes" && r.Version != release {
+			t.Errorf("%s is at %s, want %s", r.Path, r.Version, release)
 		}
 	}
 	for _, path := range []string{"k8s.io/api", "k8s.io/apimachinery", "k8s.io/client-go", "k8s.io/apiserver", "k8s.io/kubelet"} {

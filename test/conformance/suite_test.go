@@ -197,6 +197,17 @@ func TestResumeSaysWhatWasNotRun(t *testing.T) {
 	})
 }
 
+func TestResumeRunsWhatHasNotPassed(t *testing.T) {
+	const unlessSkipped = `for spec in a b c; do case "$*" in *"--skip=\[sig-x\] $spec"*) ;; *) ends $spec; echo $spec >>ran ;; esac; done`
+	onStage(t, func(s stage) {
+		s.expect(options{}, "ends a; ends b INTERRUPTED; exit 1", "failed")
+		s.expect(options{resume: true}, unlessSkipped, "<nil>")
+		if ran, err := os.ReadFile(filepath.Join(s.bin, "ran")); string(ran) != "b\nc\n" {
+			t.Errorf("it ran %q, %v", ran, err)
+		}
+	})
+}
+
 func TestMemoryIsJudgedOfASecondTry(t *testing.T) {
 	const tries = "if mkdir tried; then ends a FAILED; else ends a; echo 16 38 92 150 >has; fi"
 	onStage(t, func(s stage) { s.expect(options{smoke: true}, tries, "more than before") })
