@@ -47,10 +47,10 @@ func NothingToLose(spec *cluster.Spec, reports []cluster.NodeReport, name string
 	})
 }
 
-// WithoutAPI names the servers of the reports that answer, and whose API server is not ready.
+// WithoutAPI names the servers of the reports whose API server is not ready, or that do not answer.
 func WithoutAPI(servers []cluster.NodeReport) (names []string) {
 	for _, r := range servers {
-		if answered(r) && componentOf(*r.Status, apiserver).Phase != phaseReady {
+		if !answered(r) || componentOf(*r.Status, apiserver).Phase != phaseReady {
 			names = append(names, r.Name)
 		}
 	}

@@ -89,10 +89,10 @@ func (d Disk) join(dir string) error {
 	return nil
 }
 
-// removeKeys leaves those of a node alone.
+// removeKeys removes keys, certificates and kubeconfigs below dir, if the machine is sure to be no node.
 func removeKeys(dir string) error {
-	if _, err := os.Stat(filepath.Join(dir, nameFile)); err == nil {
-		return nil
+	if _, err := os.Stat(filepath.Join(dir, nameFile)); !errors.Is(err, fs.ErrNotExist) {
+		return err
 	}
 	for _, pattern := range []string{keysDir + "/*", "*.conf", "encryption.yaml", ".tmp-*"} {
 		names, _ := fs.Glob(os.DirFS(dir), pattern) // it is a good one
@@ -204,7 +204,7 @@ func leaveLocked(dir, data string) error {
 	if err := errors.Join(moveContent(keys, filepath.Join(etc, keysDir)), moveContent(dir, etc, leavingFile, keysDir)); err != nil {
 		return err
 	}
-	_ = host.SyncDir(keys)  // the note that this is to be done may be on another disk
+	_ = host.SyncDir(keys)  // before leavingFile goes, which may be on another disk
 	_ = syscall.Rmdir(keys) // a link or a mount point stays for those of the next node
 	if err := errors.Join(putAway(data, etcdDir, ""), putAway(data, historyDir, ""), host.RemoveFile(filepath.Join(data, component.WireGuardKey))); err != nil {
 		return err

@@ -58,7 +58,7 @@ type Request struct {
 type Plan struct {
 	Cluster string         `json:"cluster"`
 	Servers []cluster.Node `json:"servers"`
-	// NoAPI names those of them whose API server is not ready, by their own word: that it refuses is no firewall's doing.
+	// NoAPI names those of them that have not told of an API server that is ready: its port may be closed without a firewall.
 	NoAPI []string `json:"noAPI,omitempty"`
 	// Etcd lists the etcd nodes; none: the servers have etcd's members.
 	Etcd []cluster.Node `json:"etcd,omitempty"`

@@ -192,17 +192,22 @@ func reachAll(ctx context.Context, role cluster.Role, plan Plan, patience time.D
 	if role == cluster.RoleServer && len(plan.Endpoints) > 0 {
 		return reachEndpoints(ctx, plan.Endpoints)
 	}
-	members := group{"etcd nodes", plan.Etcd, cluster.Quorum(len(plan.Etcd))}
-	switch {
-	case len(plan.Etcd) == 0 || !role.MayVote():
+	if len(plan.Etcd) == 0 || !role.MayVote() {
 		return nil
-	case role == cluster.RoleEtcd:
-		return members.reach(ctx, []int{component.PortEtcdPeer}, patience)
 	}
-	return members.reach(ctx, []int{component.PortEtcdClient}, patience)
+	port := component.PortEtcdClient
+	if role == cluster.RoleEtcd {
+		port = component.PortEtcdPeer
+	}
+	silent, err := reach(ctx, "etcd nodes", plan.Etcd, []int{port}, patience)
+	if err == nil && len(plan.Etcd)-len(silent) < cluster.Quorum(len(plan.Etcd)) {
+		return unreached("etcd nodes", silent)
+	}
+	return err
 }
 
-// reachServers takes one of them, and a quorum where they vote. Who needs the API must reach one that serves it, if there is any.
+// reachServers is nil when this machine reaches a server, or a quorum of them where they are etcd's voters.
+// Unless it is an etcd node, one of those must serve the API, if any does.
 func reachServers(ctx context.Context, role cluster.Role, plan Plan, patience time.Duration) error {
 	ports, enough := []int{agent.Port}, 1
 	if len(plan.Etcd)+len(plan.Endpoints) == 0 {
@@ -219,30 +224,24 @@ func reachServers(ctx context.Context, role cluster.Role, plan Plan, patience ti
 			serving = append(serving, n)
 		}
 	}
-	if len(serving) == 0 {
-		return group{"servers", others, enough}.reach(ctx, ports, patience)
-	}
-	if err := (group{"servers", others, 0}).reach(ctx, ports, patience); err != nil {
+	silent, err := reach(ctx, "servers", serving, append(ports, component.PortAPIServer), patience)
+	if err != nil {
 		return err
 	}
-	return group{"servers", serving, max(1, enough-len(others))}.reach(ctx, append(ports, component.PortAPIServer), patience)
+	noAPI := len(serving) > 0 && len(silent) == len(serving)
+	more, err := reach(ctx, "servers", others, ports, patience)
+	if silent = append(silent, more...); err == nil && (noAPI || len(plan.Servers)-len(silent) < enough) {
+		return unreached("servers", silent)
+	}
+	return err
 }
 
-// group is nodes of one kind that a machine has to do with.
-type group struct {
-	what   string
-	nodes  []cluster.Node
-	enough int
-}
-
-// reach is nil when this machine reaches enough of the nodes. One that is off
-// as a whole is the cluster's to judge; one that answers at some ports only is
-// a firewall, unless it does after a while.
-func (g group) reach(ctx context.Context, ports []int, patience time.Duration) error {
+// reach says of each node that this machine does not reach at all why: one that is off
+// as a whole is the cluster's to judge. One that answers at some ports only is
+// a firewall, and an error, unless it does after a while.
+func reach(ctx context.Context, what string, nodes []cluster.Node, ports []int, patience time.Duration) (silent []string, err error) {
 	deadline := time.Now().Add(patience)
-	var wrong []string
-	reached := 0
-	for _, n := range g.nodes {
+	for _, n := range nodes {
 		closed, refuses := knock(ctx, n, ports)
 		for (len(closed) < len(ports) || len(ports) == 1) && refuses && time.Now().Before(deadline) {
 			pause.For(ctx, knockAgain)
@@ -250,17 +249,13 @@ func (g group) reach(ctx context.Context, ports []int, patience time.Duration) e
 		}
 		switch len(closed) {
 		case 0:
-			reached++
 		case len(ports):
-			wrong = append(wrong, n.Name+" at "+n.Address+": "+closed[0])
+			silent = append(silent, n.Name+" at "+n.Address+": "+closed[0])
 		default:
-			return unreached(g.what, []string{n.Name + " at " + n.Address + ": " + strings.Join(closed, ", ")})
+			return nil, unreached(what, []string{n.Name + " at " + n.Address + ": " + strings.Join(closed, ", ")})
 		}
 	}
-	if reached < g.enough {
-		return unreached(g.what, wrong)
-	}
-	return nil
+	return silent, nil
 }
 
 // knock lists which ports of a node are closed; refuses tells that it says so itself

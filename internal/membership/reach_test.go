@@ -199,6 +199,9 @@ func TestSickServerHindersNoJoin(t *testing.T) {
 	n := cluster.Node{Name: "w2", Role: cluster.RoleWorker}
 	plan, err := w.service.plan(within(t), w.spec, n.Name)
 	must(t, err)
+	if got := strings.Join(plan.NoAPI, " "); got != "cp2 cp3" {
+		t.Errorf("without an API are %q", got)
+	}
 	for i, server := range plan.Servers {
 		plan.Servers[i].Address = w.local(server)
 	}
@@ -208,6 +211,17 @@ func TestSickServerHindersNoJoin(t *testing.T) {
 	defer func() { _ = api.Close() }()
 	must(t, reachAll(t.Context(), n.Role, plan, 0))
 	wants(t, reachAll(t.Context(), cluster.RoleServer, plan, 0), cluster.ExitRefused, "cp2 at "+plan.Servers[1].Address+": port 2380")
+}
+
+// TestQuorumIsOfThoseReached, whatever servers have told of themselves.
+func TestQuorumIsOfThoseReached(t *testing.T) {
+	t.Parallel()
+	_, server := lit(t, cluster.RoleServer)
+	plan := Plan{Servers: []cluster.Node{server}, NoAPI: []string{"cp2", "cp3"}}
+	for _, name := range plan.NoAPI {
+		plan.Servers = append(plan.Servers, cluster.Node{Name: name, Role: cluster.RoleServer, Address: loopbackNet() + "1"})
+	}
+	wants(t, reachAll(t.Context(), cluster.RoleServer, plan, 0), cluster.ExitRefused, "cp3 at")
 }
 
 // TestServersThatDoNotVote need be no majority: one of two is lost, and another is to take its place.

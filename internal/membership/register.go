@@ -38,7 +38,7 @@ const (
 // before it is taken back.
 const joinLife = 30 * time.Second
 
-// tries is how often a change is begun again because another one came first.
+// tries is how often a change is begun again that fails though cluster.yaml has stayed the same.
 const tries = 10
 
 // errBusy is the end of those tries.
@@ -57,7 +57,7 @@ const kubernetesPrefix = "/registry/"
 type Register struct {
 	etcd *etcd.Client
 	id   string // of the cluster, where somebody else runs etcd; empty: its own etcd
-	// editing is full while an edit is under way: of a hundred at once all but one would have to begin again, and again.
+	// editing lets one edit through at a time: several at once would only make each other begin again.
 	editing chan struct{}
 }
 
@@ -233,13 +233,13 @@ func (r *Register) Follow(ctx context.Context, changed func(*cluster.Spec)) erro
 }
 
 // edit changes cluster.yaml, and whatever else changes asks for, in one
-// transaction. change is called again when another edit came first, as often as that happens; it must not edit itself.
+// transaction. change is called again when another edit came first, until ctx ends (see tries); it must not call edit.
 func (r *Register) edit(ctx context.Context, verb string, change func(*cluster.Spec) (*cluster.Spec, []etcd.Change, error)) (*cluster.Spec, error) {
 	select {
 	case r.editing <- struct{}{}:
 		defer func() { <-r.editing }()
 	case <-ctx.Done():
-		return nil, &cluster.Problem{What: "cannot " + verb, Err: errBusy, Do: "try again"}
+		return nil, &cluster.Problem{What: "cannot " + verb, Why: "it has waited for another change", Err: context.Cause(ctx), Do: "kuorum status, then again", Exit: cluster.ExitTimeout}
 	}
 	for try, last := 0, int64(-1); try < tries; try++ {
 		spec, revision, err := r.spec(ctx)

@@ -163,18 +163,6 @@ func (s *Service) mayReplace(ctx context.Context, node cluster.Node, sums Remove
 	return replaceable(node, sums, members, alarms)
 }
 
-// hasRoom refuses, while etcd's database is full, what would do its harm and then fail at its first write.
-func (s *Service) hasRoom(ctx context.Context, verb string) error {
-	alarms, _ := s.Etcd.Alarms(ctx) // somebody else's etcd need not tell them; one that does not answer fails what comes next
-	if !isFull(alarms) {
-		return nil
-	}
-	return &cluster.Problem{
-		What: "cannot " + verb + " now", Why: "etcd's database is full, and cluster.yaml is in there",
-		Do: "kuorum etcd status says how to make room; then again", Exit: cluster.ExitRefused,
-	}
-}
-
 func isFull(alarms []cluster.EtcdAlarm) bool {
 	return slices.ContainsFunc(alarms, func(a cluster.EtcdAlarm) bool { return a.Kind == cluster.AlarmNoSpace })
 }

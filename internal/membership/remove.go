@@ -314,6 +314,18 @@ func (s *Service) guard(ctx context.Context, spec *cluster.Spec, node cluster.No
 	return sums, cluster.GuardQuorum("remove "+node.Name, sums.Before, sums.After)
 }
 
+// hasRoom refuses, while etcd's database is full, what would do its harm and then fail at its first write.
+func (s *Service) hasRoom(ctx context.Context, verb string) error {
+	alarms, _ := s.Etcd.Alarms(ctx) // somebody else's etcd need not tell them; one that does not answer fails what comes next
+	if !isFull(alarms) {
+		return nil
+	}
+	return &cluster.Problem{
+		What: "cannot " + verb + " now", Why: "etcd's database is full, and cluster.yaml is in there",
+		Do: "kuorum etcd status says how to make room; then again", Exit: cluster.ExitRefused,
+	}
+}
+
 // voters asks how etcd's are.
 func (s *Service) voters(spec *cluster.Spec) func(context.Context) ([]cluster.Voter, error) {
 	return func(ctx context.Context) ([]cluster.Voter, error) {
