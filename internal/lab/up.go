@@ -208,6 +208,7 @@ func sameSpec(l *Lab, wanted *cluster.Spec) error {
 		What: fmt.Sprintf("lab %q exists and is not what you ask for", l.Name),
 		Why:  firstDifference(string(have), string(want)),
 		Do:   fmt.Sprintf("kuorum up %s    (starts it as it is)\n      kuorum down %s  (removes it; then up makes it anew)", l.Name, l.Name),
+		Exit: cluster.ExitRefused,
 	}
 }
 

@@ -230,7 +230,7 @@ func TestUpFromFile(t *testing.T) {
 		t.Errorf("config show prints\n%s", shown)
 	}
 	r := try(t, "up", "custom", "--servers", "3")
-	if r.code == 0 || !strings.Contains(r.talk, `lab "custom" exists and is not what you ask for`) {
+	if r.code != 5 || !strings.Contains(r.talk, `lab "custom" exists and is not what you ask for`) {
 		t.Errorf("another shape for a lab that exists: code %d: %s", r.code, r.talk)
 	}
 	l.losesWorkerSoon(t)
