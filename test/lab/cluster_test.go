@@ -49,7 +49,12 @@ func TestThreeServersAreUp(t *testing.T) {
 	}
 	// Run again: it finds everything in place and changes nothing.
 	before := l.pids(t, "cp1")
-	kuorum(t, "up", "three")
+	if r := try(t, "up", "three"); r.code != 0 || !strings.Contains(r.talk, "3 voters, quorum 2, may lose 1") || !strings.Contains(r.talk, "try next:\n  kuorum kubectl") {
+		t.Errorf("a second up ends with %d: %s", r.code, r.talk)
+	}
+	if merged := l.kubectl(t, "--kubeconfig", filepath.Join(tests.dir, "kubeconfig"), "--context", "kuorum-three", "get", "nodes", "-o", "name"); strings.Count(merged, "node/") != 3 {
+		t.Errorf("the user's own kubeconfig leads to\n%s", merged)
+	}
 	for name, pid := range l.pids(t, "cp1") {
 		if before[name] != pid {
 			t.Errorf("a second up restarted %s: pid %d became %d", name, before[name], pid)

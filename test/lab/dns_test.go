@@ -99,7 +99,7 @@ func TestOtherNameservers(t *testing.T) {
 }
 
 // TestServicesOutliveAnotherNode: no lookup of a pod fails while the server that leads etcd loses its power and is missed. Its connections with a Service
-// get past the pod that was there.
+// get past the pod that was there, and an application is deployed without it.
 func TestServicesOutliveAnotherNode(t *testing.T) {
 	l := threeServers(t)
 	deployHello(t, l)
@@ -130,6 +130,30 @@ func TestServicesOutliveAnotherNode(t *testing.T) {
 		}
 		<-beat.C
 	}
+	connecting.Wait()
+	l.deployWithout(t, lost)
+}
+
+// deployWithout is the README's tour while a server is off.
+func (l *lab) deployWithout(t *testing.T, lost string) {
+	t.Helper()
+	if r := try(t, "-c", l.name, "image", "import", helloArchive(t, "again:1")); r.code != 3 || !strings.Contains(r.talk, "not imported on "+lost) {
+		t.Fatalf("the import ends with %d: %s", r.code, r.talk)
+	}
+	l.kubectl(t, "cordon", lost) // the scheduler would take it for Ready for most of a minute
+	defer l.kubectl(t, "uncordon", lost)
+	l.kubectl(t, "create", "deployment", "again", "--image=again:1")
+	defer l.kubectl(t, "delete", "deployment", "again", "--cascade=foreground", "--timeout=60s")
+	l.kubectl(t, "scale", "deployment", "again", "--replicas=2")
+	l.kubectl(t, "expose", "deployment", "again", "--port=80", "--target-port=8080")
+	defer l.kubectl(t, "delete", "service", "again")
+	l.kubectl(t, "rollout", "status", "deployment/again", "--timeout=90s")
+	patiently(t, 30*time.Second, func() error {
+		if r := try(t, "-c", l.name, "kubectl", "exec", "deployment/again", "--", "/hello", "get", "http://again"); r.code != 0 {
+			return fmt.Errorf("it is not reached by its name: %s", r.talk)
+		}
+		return nil
+	})
 }
 
 // lookUp fails before a resolver would ask again.

@@ -195,7 +195,7 @@ func atLeast(w *writer, n int) error {
 }
 
 // TestColdStartInAnyOrder cuts the power of all servers and starts them in a
-// random order.
+// random order: the first waits alone, and two serve without the last.
 func TestColdStartInAnyOrder(t *testing.T) {
 	l := threeServers(t)
 	l.kubectl(t, "create", "configmap", "survivor", "--from-literal=k=v")
@@ -210,15 +210,27 @@ func TestColdStartInAnyOrder(t *testing.T) {
 	}
 	rand.Shuffle(len(names), func(i, j int) { names[i], names[j] = names[j], names[i] })
 	t.Logf("starting in the order %v", names)
-	for _, name := range names {
+	defer func() {
+		for _, name := range names {
+			l.run(t, "lab", "start", "--wait=false", name)
+		}
+		l.awaitReady(t)
+		if got := l.kubectl(t, "get", "configmap", "survivor", "-o", "jsonpath={.data.k} {.metadata.labels.by}"); got != "v two" {
+			t.Errorf("the data is %q", got)
+		}
+	}()
+	for _, name := range names[:2] {
 		l.run(t, "lab", "start", "--wait=false", name)
+		l.answering(t, name)
 	}
 	begin := time.Now()
-	l.awaitReady(t)
-	t.Logf("whole again after %v", time.Since(begin).Round(time.Millisecond))
-	if got := l.kubectl(t, "get", "configmap", "survivor", "-o", "jsonpath={.data.k}"); got != "v" {
-		t.Errorf("the data is %q", got)
-	}
+	patiently(t, time.Minute, func() error {
+		if r := try(t, "-c", l.name, "kubectl", "--request-timeout=5s", "label", "--overwrite", "configmap", "survivor", "by=two"); r.code != 0 {
+			return fmt.Errorf("two of three take no write: %s", r.talk)
+		}
+		return nil
+	})
+	t.Logf("two serve after %v", time.Since(begin).Round(time.Millisecond))
 }
 
 // TestQuorumGuard takes one of three servers away; then no verb may take
