@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"net"
 	"net/netip"
 	"os"
@@ -88,6 +89,19 @@ func ConfigureMachine(address netip.Prefix, gateway netip.Addr) error {
 		return fmt.Errorf("cannot set the default route over %s: %w", gateway, err)
 	}
 	return nil
+}
+
+// AnswerAsGateway has links answer pods that ask for their gateway, which is in no subnet. With arp_ignore 2, as some
+// VPNs set it, they do not; 1 keeps the rest of that.
+func AnswerAsGateway() (err error) {
+	settings := os.DirFS("/proc/sys")
+	pods, _ := fs.Glob(settings, "net/ipv4/conf/veth*/arp_ignore") // the kernel goes by the greater of a link's value and that of all
+	for _, setting := range append(pods, "net/ipv4/conf/all/arp_ignore", "net/ipv4/conf/default/arp_ignore") {
+		if now, _ := fs.ReadFile(settings, setting); firstLine(now) == "2" {
+			err = errors.Join(err, Sysctl(setting, "1"))
+		}
+	}
+	return err
 }
 
 // AddLoopbackAddress puts address on lo, for a service that every machine

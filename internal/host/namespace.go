@@ -172,19 +172,6 @@ func ShareOpenFiles() error {
 	return nil
 }
 
-// AnswerAsGateway has links answer pods that ask for their gateway, which is in no subnet. With arp_ignore 2, as some
-// VPNs set it, they do not; 1 keeps the rest of that.
-func AnswerAsGateway() (err error) {
-	settings := os.DirFS("/proc/sys")
-	pods, _ := fs.Glob(settings, "net/ipv4/conf/veth*/arp_ignore") // of a link's own and that of all the greater counts
-	for _, setting := range append(pods, "net/ipv4/conf/all/arp_ignore", "net/ipv4/conf/default/arp_ignore") {
-		if now, _ := fs.ReadFile(settings, setting); firstLine(now) == "2" {
-			err = errors.Join(err, Sysctl(setting, "1"))
-		}
-	}
-	return err
-}
-
 // DialIn connects from another network namespace, of which it is given the file (/proc/PID/ns/net), and looks names up there.
 func DialIn(ctx context.Context, namespace *os.File, network, address string) (conn net.Conn, err error) {
 	dialer := net.Dialer{

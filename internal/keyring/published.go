@@ -20,7 +20,7 @@ type Published struct {
 }
 
 // Forget returns a merge patch that takes out of p the authorities which the server of dir does not trust; none if there are none.
-// Amid a rotation the other API servers put back at once what they trust beside, and by that nothing is signed.
+// During a rotation other API servers put back at once what only they trust; no certificate in use is signed by those.
 func (p Published) Forget(dir string) (patch string, err error) {
 	kept := map[string]string{}
 	for key, file := range map[string]string{"client-ca-file": "ca.crt", "requestheader-client-ca-file": "front-proxy-ca.crt"} {

@@ -20,7 +20,6 @@ import (
 	"time"
 
 	"kuorum/internal/agent"
-	"kuorum/internal/bundle"
 	"kuorum/internal/cluster"
 	"kuorum/internal/component"
 	"kuorum/internal/host"
@@ -114,15 +113,6 @@ func Init(log *slog.Logger) error {
 	}
 	i := initProcess{argv: plan.Agent, log: log, children: children, watchdog: watchdog}
 	return i.run(commands(in))
-}
-
-// builtIn names the bundle that is built into this program; without one it is empty.
-func builtIn() string {
-	b, err := bundle.Open()
-	if err != nil {
-		return ""
-	}
-	return b.Dir("")
 }
 
 // build makes this process's namespaces into the machine of plan.
@@ -385,4 +375,18 @@ func (i *initProcess) reap() bool {
 	i.agent = 0
 	i.unwatch()
 	return true
+}
+
+func socketPair() (net.Conn, *os.File, error) {
+	fds, err := syscall.Socketpair(syscall.AF_UNIX, syscall.SOCK_STREAM|syscall.SOCK_CLOEXEC, 0)
+	if err != nil {
+		return nil, nil, fmt.Errorf("cannot make a socket pair: %w", err)
+	}
+	mine := os.NewFile(uintptr(fds[0]), "machine")
+	defer mine.Close()
+	conn, err := net.FileConn(mine)
+	if err != nil {
+		return nil, nil, errors.Join(fmt.Errorf("cannot use a socket pair: %w", err), syscall.Close(fds[1]))
+	}
+	return conn, os.NewFile(uintptr(fds[1]), "init"), nil
 }

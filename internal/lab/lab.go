@@ -19,6 +19,7 @@ import (
 	"syscall"
 	"time"
 
+	"kuorum/internal/bundle"
 	"kuorum/internal/cluster"
 	"kuorum/internal/component"
 	"kuorum/internal/host"
@@ -353,4 +354,13 @@ func vacant(path string) error {
 func (l *Lab) secondNetwork() netip.Prefix {
 	network, _ := netip.ParsePrefix(l.Spec.Spec.Network.IPv6.Nodes) // Validate has seen to it
 	return network
+}
+
+// builtIn names the bundle that is built into this program; without one it is empty.
+func builtIn() string {
+	b, err := bundle.Open()
+	if err != nil {
+		return ""
+	}
+	return b.Dir("")
 }

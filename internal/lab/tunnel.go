@@ -15,7 +15,6 @@ import (
 	"os"
 	"slices"
 	"sync"
-	"syscall"
 	"time"
 
 	"kuorum/internal/agent"
@@ -275,18 +274,4 @@ func eitherFamily(ctx context.Context, dial func(ctx context.Context, network st
 		_ = four.Close() // nothing was written
 	}
 	return six, nil
-}
-
-func socketPair() (net.Conn, *os.File, error) {
-	fds, err := syscall.Socketpair(syscall.AF_UNIX, syscall.SOCK_STREAM|syscall.SOCK_CLOEXEC, 0)
-	if err != nil {
-		return nil, nil, fmt.Errorf("cannot make a socket pair: %w", err)
-	}
-	mine := os.NewFile(uintptr(fds[0]), "machine")
-	defer mine.Close()
-	conn, err := net.FileConn(mine)
-	if err != nil {
-		return nil, nil, errors.Join(fmt.Errorf("cannot use a socket pair: %w", err), syscall.Close(fds[1]))
-	}
-	return conn, os.NewFile(uintptr(fds[1]), "init"), nil
 }

@@ -103,6 +103,14 @@ func (a *Agent) makeWay(ctx context.Context, own int32) {
 	a.readAgain()
 }
 
+// freeAPI has this server's API server lose its clients to others before it is replaced. One that
+// connects as it stops is told to try again until it has ended.
+func (a *Agent) freeAPI(ctx context.Context) {
+	if a.hasHeirs() {
+		a.yieldAPI(context.WithoutCancel(ctx))
+	}
+}
+
 // membersAPI is what agents and administrators may ask.
 func (a *Agent) membersAPI() http.Handler {
 	mux := http.NewServeMux()

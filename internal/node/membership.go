@@ -12,8 +12,6 @@ import (
 	"kuorum/internal/agent"
 	"kuorum/internal/cluster"
 	"kuorum/internal/component"
-	"kuorum/internal/keyring"
-	"kuorum/internal/kubeapi"
 	"kuorum/internal/membership"
 	"kuorum/internal/pki"
 	"kuorum/internal/relocation"
@@ -368,18 +366,3 @@ func (a *Agent) sayLeft(ctx context.Context) {
 // partingPatience is for others who start again just then. Where they are gone for good, and this node was ordered to leave
 // without them, it is all that this costs.
 const partingPatience = 15 * time.Second
-
-// forgetting has the cluster publish no authority that the server of dir has forgotten.
-func (c apiClient) forgetting(dir string) func(context.Context) error {
-	return func(ctx context.Context) error {
-		var published keyring.Published
-		if err := c.Get(ctx, keyring.PublishedPath, &published); err != nil {
-			return err
-		}
-		patch, err := published.Forget(dir)
-		if patch == "" {
-			return err
-		}
-		return c.Patch(ctx, keyring.PublishedPath, kubeapi.MergePatch, patch)
-	}
-}

@@ -37,6 +37,9 @@ import (
 // askAPI is how long the agent waits for an answer of its API server.
 const askAPI = 10 * time.Second
 
+// nodesPath is where the API has its nodes.
+const nodesPath = "/api/v1/nodes/"
+
 // probeTime bounds a status: whoever asks waits little longer (agent.Client),
 // and must hear of a component that hangs, not think that the agent does.
 const probeTime = time.Second

@@ -307,7 +307,8 @@ func (a *Agent) applyObjects(ctx context.Context) error {
 	dns := func(ctx context.Context) error { return client.apply(ctx, component.DNSObjects(a.spec.Load())...) }
 	var beside sync.WaitGroup // it may fail for good: another Service can have taken its address
 	beside.Go(func() { a.maintain(ctx, "apply the Service kube-dns", dns) })
-	beside.Go(func() { a.maintain(ctx, "take old authorities from aggregated API servers", client.forgetting(a.etc)) })
+	forget := func(ctx context.Context) error { return client.forgetAuthorities(ctx, a.etc) }
+	beside.Go(func() { a.maintain(ctx, "remove old authorities from the API", forget) })
 	a.maintain(ctx, "label the node", func(ctx context.Context) error { return client.labelServer(ctx, a.machine.Node.Name) })
 	beside.Wait()
 	return nil
@@ -322,9 +323,6 @@ func (a *Agent) maintain(ctx context.Context, what string, do func(context.Conte
 		}
 	}
 }
-
-// nodesPath is where the API has its nodes.
-const nodesPath = "/api/v1/nodes/"
 
 // roleLabel marks a server as kubectl and the books know it; a kubelet may not give itself this label (NodeRestriction).
 const roleLabel = `{"metadata":{"labels":{"node-role.kubernetes.io/control-plane":""}}}`
@@ -346,6 +344,19 @@ func (c apiClient) labelServer(ctx context.Context, name string) error {
 	return c.Patch(ctx, nodesPath+name, kubeapi.MergePatch, roleLabel)
 }
 
+// forgetAuthorities has the cluster publish none that the server of dir has forgotten.
+func (c apiClient) forgetAuthorities(ctx context.Context, dir string) error {
+	var published keyring.Published
+	if err := c.Get(ctx, keyring.PublishedPath, &published); err != nil {
+		return err
+	}
+	patch, err := published.Forget(dir)
+	if patch == "" {
+		return err
+	}
+	return c.Patch(ctx, keyring.PublishedPath, kubeapi.MergePatch, patch)
+}
+
 // takeTurn readies what outdated components read when the next agent starts them anew: the
 // cluster.yaml of now, and the keys for tokens without those that count no more.
 func (a *Agent) takeTurn() error {
@@ -353,14 +364,6 @@ func (a *Agent) takeTurn() error {
 	defer a.renewing.Unlock()
 	files, err := keyring.EndedTokens(a.etc, time.Now())
 	return errors.Join(err, keyring.Write(a.etc, files), startBy(startedFile, a.spec.Load()))
-}
-
-// freeAPI has this server's API server lose its clients to others before it is replaced. One that
-// connects as it stops is told to try again until it has ended.
-func (a *Agent) freeAPI(ctx context.Context) {
-	if a.hasHeirs() {
-		a.yieldAPI(context.WithoutCancel(ctx))
-	}
 }
 
 // link makes path lead to target. Something else of that name is left alone:
