@@ -273,11 +273,9 @@ func TestInterruptedRebuild(t *testing.T) {
 	}
 }
 
-// TestLearnerTakenBack: the join of a node's new member may take too long, as while its machine is rebooted. The node is in
-// the cluster, and asks for another one.
-func TestLearnerTakenBack(t *testing.T) {
-	t.Parallel()
-	want := component.InitialCluster{Members: "e1=https://198.18.0.31:2380", State: component.InitialExisting}
+// takenBack is a node whose cluster has taken its new member back, and would give it the next.
+func takenBack(t *testing.T, next component.InitialCluster) *routes {
+	t.Helper()
 	others := http.NewServeMux()
 	web := httptest.NewUnstartedServer(others)
 	r := astray(t, web.Listener.Addr())
@@ -288,9 +286,18 @@ func TestLearnerTakenBack(t *testing.T) {
 	}))
 	others.HandleFunc("GET "+membership.SpecPath, agent.Handle(func(*http.Request, nothing) (*cluster.Spec, error) { return r.spec, nil }))
 	others.HandleFunc("POST "+membership.RejoinPath, agent.Handle(func(*http.Request, membership.RejoinRequest) (component.InitialCluster, error) {
-		return want, nil
+		return next, nil
 	}))
 	r.start(t, web)
+	return r
+}
+
+// TestLearnerTakenBack: the join of a node's new member may take too long, as while its machine is rebooted. The node is in
+// the cluster, and asks for another one.
+func TestLearnerTakenBack(t *testing.T) {
+	t.Parallel()
+	want := component.InitialCluster{Members: "e1=https://198.18.0.31:2380", State: component.InitialExisting}
+	r := takenBack(t, want)
 	go r.agent.finishJoin(t.Context())
 	if got := <-r.agent.startOver; got != want {
 		t.Errorf("got %+v", got)
@@ -300,16 +307,7 @@ func TestLearnerTakenBack(t *testing.T) {
 // TestLearnerTakenBackOnAFullDisk: an agent that ends before it could note that leaves the join to the next.
 func TestLearnerTakenBackOnAFullDisk(t *testing.T) {
 	t.Parallel()
-	others := http.NewServeMux()
-	web := httptest.NewUnstartedServer(others)
-	r := astray(t, web.Listener.Addr())
-	r.agent.complete = make(chan struct{})
-	r.agent.member.metrics = etcd.WatchMetrics("http://127.0.0.1:1")
-	others.HandleFunc("POST "+membership.ProgressPath, agent.Handle(func(*http.Request, membership.Report) (membership.Progress, error) {
-		return membership.Progress{}, &cluster.Problem{What: "the join was taken back", Exit: cluster.ExitRefused}
-	}))
-	others.HandleFunc("GET "+membership.SpecPath, agent.Handle(func(*http.Request, nothing) (*cluster.Spec, error) { return r.spec, nil }))
-	r.start(t, web)
+	r := takenBack(t, component.InitialCluster{})
 	if err := os.MkdirAll(filepath.Join(r.agent.etc, "rejoin/x"), 0o755); err != nil { // nothing can be renamed to it
 		t.Fatal(err)
 	}
