@@ -38,7 +38,7 @@ const (
 // before it is taken back.
 const joinLife = 30 * time.Second
 
-// tries is how often a change is begun again that fails though cluster.yaml has stayed the same.
+// tries is how often a change is begun again because another one came first. edit counts anew whenever cluster.yaml has changed.
 const tries = 10
 
 // errBusy is the end of those tries.
