@@ -35,6 +35,14 @@ func AddAddress(link string, address netip.Addr) error {
 	return nil
 }
 
+// NoCarrier tells whether a link is known to carry nothing. [net.FlagRunning] alone says so up to a second
+// late, which is longer than a backup waits before it takes an address.
+func NoCarrier(link string) bool {
+	const carries = unix.IFF_LOWER_UP | unix.IFF_RUNNING
+	on, err := netlink.LinkByName(link)
+	return err == nil && on.Attrs().RawFlags&carries != carries
+}
+
 // UnlessOff is err, unless that says of an address of IPv6 that the link, or the kernel, has that family switched off.
 func UnlessOff(address netip.Addr, err error) error {
 	if address.Is6() && (errors.Is(err, unix.EACCES) || errors.Is(err, unix.EOPNOTSUPP)) {

@@ -83,7 +83,7 @@ func (m machine) Take() error {
 	if on.Flags&net.FlagUp == 0 {
 		return fmt.Errorf("cannot hold addresses on %s: the link is down; set it up: ip link set %s up", m.link, m.link)
 	}
-	if on.Flags&net.FlagRunning == 0 && !m.has(on) { // who has them keeps them, and its clients, when the cable is out for a moment
+	if host.NoCarrier(m.link) && !m.has(on) { // who has them keeps them, and its clients, when the cable is out for a moment
 		return fmt.Errorf("cannot hold addresses on %s: its cable is out, or what it leads to is off", m.link)
 	}
 	if lost != nil {

@@ -231,6 +231,12 @@ func TestRealCableOut(t *testing.T) {
 
 // TestRealHolder: an address is taken or not, said why, and never half.
 func TestRealHolder(t *testing.T) {
+	// The kernel works off changes of a bridge's carrier, like a card's, once a second, or when asked for that link.
+	justOut := []string{
+		"ip link del eth0", "ip link add eth0 up type bridge", "ip address add OWN dev eth0",
+		"ip link add cable up master eth0 type veth peer name far", "ip link set far up",
+		"ip link show cable", "ip link show eth0", "ip link set cable down",
+	}
 	for name, tt := range map[string]struct {
 		before []string // done to the link; OWN and VIRTUAL are addresses with the length of their network
 		verbs  []string
@@ -247,6 +253,7 @@ func TestRealHolder(t *testing.T) {
 		"no own address":             {before: []string{"ip address del OWN dev eth0"}, verbs: []string{"take"}, says: "take: no link of this machine has the address "},
 		"own address on another":     {before: []string{"ip address del OWN dev eth0", "ip link add other up type bridge", "ip address add OWN dev other"}, verbs: []string{"take"}, says: "own, IP, is not there"},
 		"link is down":               {before: []string{"ip link set eth0 down"}, verbs: []string{"take"}, says: "the link is down; set it up: ip link set eth0 up"},
+		"cable is out just now":      {before: justOut, verbs: []string{"take"}, says: "its cable is out"},
 		"link is down, given up":     {before: []string{"ip address add BARE dev eth0", "ip link set eth0 down"}, verbs: []string{"give up"}},
 		"link has another name":      {before: []string{"ip link set eth0 down", "ip link set eth0 name eth1", "ip address replace OWN dev eth1"}, verbs: []string{"take"}, says: "own, IP, is not there: it is on another link, eth1"},
 		"no link":                    {before: []string{"ip address del OWN dev eth0", "ip link set eth0 down", "ip link set eth0 name eth1"}, verbs: []string{"take"}, says: "cannot find the link"},
