@@ -166,6 +166,12 @@ conntrack: {maxPerCore: 0, min: 0, tcpEstablishedTimeout: 0s, tcpCloseWaitTimeou
 // join has a machine hold the site's addresses in its turn.
 func (s *site) join(m *testnet.Machine, place Place) {
 	s.t.Helper()
+	s.joinUntil("state=backup", m, place) // it hears the others from then on
+}
+
+// joinUntil returns when the machine has logged those words.
+func (s *site) joinUntil(words string, m *testnet.Machine, place Place) {
+	s.t.Helper()
 	place.Addresses, place.ID = s.all, 52
 	place.Nodes, place.Pods = netip.MustParsePrefix("10.77.0.0/24"), netip.MustParsePrefix("10.244.0.0/16")
 	place.Nodes6, place.Pods6 = netip.MustParsePrefix("fd77::/64"), netip.MustParsePrefix("fd00:10::/56")
@@ -178,8 +184,7 @@ func (s *site) join(m *testnet.Machine, place Place) {
 		s.t.Fatal(err)
 	}
 	hold := m.Role("hold", path)
-	hold.Stderr = s.t.Output()
-	testnet.Start(s.t, hold)
+	testnet.StartUntil(s.t, hold, words)
 	s.nodes, s.holding = append(s.nodes, m), append(s.holding, hold)
 }
 
@@ -367,7 +372,7 @@ func (s *site) turnsTo(m *testnet.Machine, within time.Duration) bool {
 // TestRealStraysGoWithoutARouter: a holder was killed, and the next cannot take part, here for want of the node's own address.
 func TestRealStraysGoWithoutARouter(t *testing.T) {
 	s := &site{t: t, all: []netip.Addr{netip.MustParseAddr("10.77.0.100")}}
-	s.join(testnet.New(t).Machine("node", "10.77.0.12/24", "10.77.0.100/32"), Place{Own: netip.MustParseAddr("10.77.0.11"), Priority: 150})
+	s.joinUntil("will try again", testnet.New(t).Machine("node", "10.77.0.12/24", "10.77.0.100/32"), Place{Own: netip.MustParseAddr("10.77.0.11"), Priority: 150})
 	for begin := time.Now(); len(s.holders()) > 0; pause.For(t.Context(), 20*time.Millisecond) {
 		if time.Since(begin) > 15*time.Second {
 			t.Fatal("the addresses stay")

@@ -192,7 +192,8 @@ func TestRealConnectionBegunAsTheAddressGoes(t *testing.T) {
 
 func (m move) nothingIsLeft() {
 	m.t.Helper()
-	if left := m.former.Run("nft", "list", "tables") + m.former.Run("ip", "route", "show", "table", "all"); strings.Contains(left, table) || strings.Contains(left, "100 ") {
+	if left := m.former.Run("nft", "list", "tables") + m.former.Run("ip", "route", "show", "table", "all"); strings.Contains(left, table) ||
+		strings.Contains(left, "10.78.0.100 ") || strings.Contains(left, "fd78::100 ") {
 		m.t.Errorf("the former holder still has\n%s", left)
 	}
 }

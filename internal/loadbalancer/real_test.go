@@ -180,6 +180,9 @@ func startHAProxy(t *testing.T, p Plan) string {
 	t.Helper()
 	needRoot(t)
 	health := freePort(t).String()
+	for health == p.Listen.String() { // which is still free
+		health = freePort(t).String()
+	}
 	// Somebody else may have the port of this machine.
 	text := strings.ReplaceAll(render(t, p, HAProxy), fmt.Sprintf("127.0.0.1:%d", HealthPort), health)
 	text = regexp.MustCompile(`(maxconn \d+)00\n`).ReplaceAllString(text, "$1\n") // a hundredth, so that a test can fill it

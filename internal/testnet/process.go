@@ -2,12 +2,14 @@ package testnet
 
 import (
 	"bufio"
+	"bytes"
 	"fmt"
 	"io"
 	"net"
 	"os"
 	"os/exec"
 	"runtime"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -81,6 +83,34 @@ func Start(t testing.TB, cmd *exec.Cmd) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { End(cmd) })
+}
+
+// StartUntil is Start, and then waits until cmd has printed words; after 20 s the test fails. What cmd prints is in the
+// test's output.
+func StartUntil(t testing.TB, cmd *exec.Cmd, words string) {
+	t.Helper()
+	heard := make(chan struct{})
+	out := io.MultiWriter(t.Output(), &listener{words: []byte(words), heard: sync.OnceFunc(func() { close(heard) })})
+	cmd.Stdout, cmd.Stderr = out, out
+	Start(t, cmd)
+	select {
+	case <-heard:
+	case <-time.After(20 * time.Second):
+		t.Fatalf("%v does not print %q", cmd.Args, words)
+	}
+}
+
+// listener calls heard once words are among all that was written to it, and at each write from then on.
+type listener struct {
+	words, all []byte
+	heard      func()
+}
+
+func (l *listener) Write(p []byte) (int, error) {
+	if l.all = append(l.all, p...); bytes.Contains(l.all, l.words) {
+		l.heard()
+	}
+	return len(p), nil
 }
 
 // End kills cmd and waits until it has ended. It may be called again.

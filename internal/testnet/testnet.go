@@ -12,8 +12,10 @@ import (
 	"os"
 	"os/exec"
 	"strconv"
+	"strings"
 	"syscall"
 	"testing"
+	"time"
 )
 
 const (
@@ -104,7 +106,7 @@ type Machine struct {
 }
 
 // Machine plugs one in at port, which has 15 letters at most and is the only one of
-// the name. Its addresses are as in Address.
+// the name. Its addresses are as in Address. It returns when the cable carries packets.
 func (s *Switch) Machine(port string, addresses ...string) *Machine {
 	s.t.Helper()
 	m := &Machine{newNamespace(s.t), port, s}
@@ -115,7 +117,25 @@ func (s *Switch) Machine(port string, addresses ...string) *Machine {
 	for _, a := range addresses {
 		m.Address(a)
 	}
+	m.awaitCarrier()
 	return m
+}
+
+// awaitCarrier waits for the kernel's worker, which switches both ends of a cable on some time after ip has ended:
+// a question for a neighbour that is lost before is repeated a second later.
+func (m *Machine) awaitCarrier() {
+	m.t.Helper()
+	tick := time.NewTicker(10 * time.Millisecond)
+	defer tick.Stop()
+	for end := time.Now().Add(10 * time.Second); ; <-tick.C {
+		ends := m.Run("ip", "link", "show", Link) + m.sw.Run("ip", "-details", "link", "show", m.Port)
+		if strings.Count(ends, "state UP") == 2 && strings.Contains(ends, "state forwarding") {
+			return
+		}
+		if time.Now().After(end) {
+			m.t.Fatalf("the cable carries nothing:\n%s", ends)
+		}
+	}
 }
 
 // Address gives the machine one more, with the length of its network, such as

@@ -39,7 +39,7 @@ func TestRealTakeOver(t *testing.T) {
 		s.knows(2, before)
 
 		a = s.router(0, s.config(0, 200, 0, 1))
-		if got := a.ask("status"); got.State == Active {
+		if got := s.settle(a); got.State == Active {
 			t.Error("it pre-empts a healthy one")
 		}
 		start = time.Now()
@@ -413,7 +413,6 @@ vrrp_instance V {
 	}
 	cmd := s.machines[1].Command(s.t.Context(), "keepalived", "--vrrp", "--dont-fork", "--log-console",
 		"--use-file="+file, "--pid="+filepath.Join(dir, "pid"), "--vrrp_pid="+filepath.Join(dir, "vrrp"))
-	cmd.Stdout, cmd.Stderr = s.t.Output(), s.t.Output()
-	testnet.Start(s.t, cmd)
+	testnet.StartUntil(s.t, cmd, "Entering BACKUP STATE")
 	return &process{&testnet.Child{Cmd: cmd}, s.t}
 }
