@@ -48,10 +48,11 @@ type LinkWatch struct {
 // Run looks twice in Patience until ctx ends, and a minute later where the kernel does not tell.
 func (w *LinkWatch) Run(ctx context.Context) {
 	var seen flaps
+	var looks pace
 	for {
 		began := time.Now()
 		silences, err := host.Silences(w.Port)
-		rest := max(w.Patience/2, min(restFactor*time.Since(began), longestRest))
+		rest := max(w.Patience/2, looks.rest(time.Since(began)))
 		if err != nil {
 			w.Log.Warn("a link that comes and goes is not noticed for a minute", "error", err)
 			rest = time.Minute
@@ -63,6 +64,17 @@ func (w *LinkWatch) Run(ctx context.Context) {
 			return
 		}
 	}
+}
+
+// pace is how long the last look took.
+type pace struct{ last time.Duration }
+
+// rest is the pause that looks of that length call for. One slow look alone has waited for a processor, and a rest
+// after it would be longer than a break of the link.
+func (p *pace) rest(took time.Duration) time.Duration {
+	usual := min(took, p.last)
+	p.last = took
+	return min(restFactor*usual, longestRest)
 }
 
 func (w *LinkWatch) judge(ctx context.Context, seen *flaps, now time.Time, silences map[netip.Addr]time.Duration) {

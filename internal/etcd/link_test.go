@@ -8,6 +8,19 @@ import (
 	"time"
 )
 
+// TestOneSlowLookIsNoReasonToRest: a leader that had to wait for a processor would miss the next break.
+func TestOneSlowLookIsNoReasonToRest(t *testing.T) {
+	t.Parallel()
+	var p pace
+	var rests []int64
+	for _, took := range []time.Duration{1, 1, 30, 1, 10, 10, 100, 100} {
+		rests = append(rests, p.rest(took*time.Millisecond).Milliseconds())
+	}
+	if want := []int64{0, 50, 50, 50, 50, 500, 500, 2000}; !slices.Equal(rests, want) {
+		t.Errorf("it rests for %v ms, want %v", rests, want)
+	}
+}
+
 func TestFlaps(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
