@@ -197,11 +197,16 @@ func TestSickServerHindersNoJoin(t *testing.T) {
 		})
 	}
 	n := cluster.Node{Name: "w2", Role: cluster.RoleWorker}
-	plan, err := w.service.plan(within(t), w.spec, n.Name)
-	must(t, err)
-	if got := strings.Join(plan.NoAPI, " "); got != "cp2 cp3" {
-		t.Errorf("without an API are %q", got)
-	}
+	var plan Plan
+	waitFor(t, "the plan", func() (err error) { // an agent that answers late counts as one without
+		if plan, err = w.service.plan(within(t), w.spec, n.Name); err != nil {
+			return err
+		}
+		if got := strings.Join(plan.NoAPI, " "); got != "cp2 cp3" {
+			return fmt.Errorf("without an API are %q", got)
+		}
+		return nil
+	})
 	for i, server := range plan.Servers {
 		plan.Servers[i].Address = w.local(server)
 	}

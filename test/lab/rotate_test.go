@@ -299,9 +299,9 @@ func (l *lab) oldIsOver(t *testing.T, config string, token joinToken) {
 		t.Errorf("pods are given\n%s", root)
 	}
 	eventually(t, 90*time.Second, func() error {
-		published := l.kubectl(t, "-n", "kube-system", "get", "configmap", "extension-apiserver-authentication", "-o", "jsonpath={.data}")
-		if n := strings.Count(published, "BEGIN CERTIFICATE"); n != 2 { // one of clients, one of the front proxy
-			return fmt.Errorf("aggregated API servers trust %d authorities", n)
+		r := try(t, "-c", l.name, "kubectl", "-n", "kube-system", "get", "configmap", "extension-apiserver-authentication", "-o", "jsonpath={.data}")
+		if n := strings.Count(r.out, "BEGIN CERTIFICATE"); n != 2 { // one of clients, one of the front proxy
+			return fmt.Errorf("aggregated API servers trust %d authorities\n%s", n, r.talk)
 		}
 		return nil
 	})
