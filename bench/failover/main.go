@@ -160,6 +160,7 @@ type cell struct {
 	gaps             []time.Duration
 	failed, attempts int
 	unended          int // gaps
+	slowest          time.Duration
 }
 
 // outcome is one try, as a line of the file has it.
@@ -232,13 +233,14 @@ func (r results) count(o outcome) {
 		if t.Unended {
 			c.unended++
 		}
+		c.slowest = max(c.slowest, t.Slowest)
 		c.failed += t.Failed
 		c.attempts += t.Failed + t.OK
 	}
 }
 
 func (r results) print(systems []system, faults []fault) {
-	fmt.Println("| fault | what a client does | system | tries | p50, ms | p99, ms | max, ms | not back at the end | failed |\n|---|---|---|---|---|---|---|---|---|")
+	fmt.Println("| fault | what a client does | system | tries | p50, ms | p99, ms | max, ms | slowest success, ms | not back at the end | failed |\n|---|---|---|---|---|---|---|---|---|---|")
 	for _, f := range faults {
 		for _, kind := range kinds() {
 			for _, s := range systems {
@@ -247,8 +249,9 @@ func (r results) print(systems []system, faults []fault) {
 					continue
 				}
 				all := slices.Sorted(slices.Values(c.gaps))
-				fmt.Printf("| %s | %s | %s | %d | %d | %d | %d | %d | %d of %d |\n", f.text, kind, s.name, len(all),
-					quantile(all, 0.5).Milliseconds(), quantile(all, 0.99).Milliseconds(), all[len(all)-1].Milliseconds(), c.unended, c.failed, c.attempts)
+				fmt.Printf("| %s | %s | %s | %d | %d | %d | %d | %d | %d | %d of %d |\n", f.text, kind, s.name, len(all),
+					quantile(all, 0.5).Milliseconds(), quantile(all, 0.99).Milliseconds(), all[len(all)-1].Milliseconds(),
+					c.slowest.Milliseconds(), c.unended, c.failed, c.attempts)
 			}
 		}
 	}

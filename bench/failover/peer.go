@@ -19,7 +19,7 @@ import (
 // beside kubeadm.
 type peer struct {
 	haproxy    string
-	keepalived string // %s: the state and %d: the priority
+	keepalived string // %[1]s: the guide's state and %[2]d: the priority
 }
 
 // The values of kubeadm's guide (docs/ha-considerations.md of kubernetes/kubeadm),
@@ -87,7 +87,7 @@ vrrp_instance VI_1 {
 // kernel accepts a connection, which ends the sessions of one that does not. /readyz is asked apart, each second,
 // and decides who gets new ones: HAProxy makes a TLS handshake for each question, and ten a second, with a limit
 // to match, have it end the sessions of servers that are well as soon as processors are short. The price: an
-// API server that is frozen alone keeps the sessions that it has.
+// API server that is frozen alone keeps the sessions that it has. A server that is back leaves the address where it is.
 const tunedHAProxy = `defaults
     mode tcp
     option dontlognull
@@ -133,10 +133,11 @@ vrrp_script check_balancer {
     rise 2
 }
 vrrp_instance VI_1 {
-    state %s
+    state BACKUP
+    nopreempt
     interface eth0
     virtual_router_id 51
-    priority %d
+    priority %[2]d
     advert_int 0.1
     virtual_ipaddress {
         198.18.0.253

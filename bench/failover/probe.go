@@ -55,6 +55,10 @@ type trace struct {
 	Failed int           `json:"failed"`
 	Gap    time.Duration `json:"gap"` // the longest without a success
 	At     time.Duration `json:"at"`  // when that began
+	// Slowest is the longest attempt that succeeded, and SlowestAt when that began: a gap does not show one client that
+	// waits while others are served. A watch has none.
+	Slowest   time.Duration `json:"slowest,omitempty"`
+	SlowestAt time.Duration `json:"slowestAt,omitempty"`
 	// Unended tells that the gap lasted until the probes ended: it is longer than that.
 	Unended bool `json:"unended,omitempty"`
 	// Errors counts the failures by when they were, in tenths of a second, and their last words.
@@ -73,7 +77,11 @@ type prober struct {
 	mu    sync.Mutex
 	ok    map[string][]time.Duration // since start
 	bad   map[string]map[string]int
+	slow  map[string]span // the slowest success
 }
+
+// span is when an attempt began, since the prober's start, and how long it took.
+type span struct{ at, took time.Duration }
 
 func newProber(kubeconfig, server string, every pace) (*prober, error) {
 	config, err := clientcmd.BuildConfigFromFlags("", kubeconfig)
@@ -90,7 +98,7 @@ func newProber(kubeconfig, server string, every pace) (*prober, error) {
 	secured.CurvePreferences = []tls.CurveID{tls.X25519MLKEM768}
 	return &prober{
 		server: server, tls: secured, every: every,
-		ok: map[string][]time.Duration{}, bad: map[string]map[string]int{},
+		ok: map[string][]time.Duration{}, bad: map[string]map[string]int{}, slow: map[string]span{},
 	}, nil
 }
 
@@ -178,20 +186,23 @@ func (p *prober) often(ctx context.Context, kind string, every time.Duration, at
 			err := attempt(limited)
 			switch {
 			case ctx.Err() == nil:
-				p.note(kind, err)
+				p.note(kind, time.Since(begun), err)
 			case time.Since(begun) > time.Second: // it would hang still
-				p.note(kind, errors.New("no answer to the end"))
+				p.note(kind, time.Since(begun), errors.New("no answer to the end"))
 			}
 		})
 	}
 }
 
-func (p *prober) note(kind string, err error) {
+func (p *prober) note(kind string, took time.Duration, err error) {
 	at := time.Since(p.start)
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if err == nil {
 		p.ok[kind] = append(p.ok[kind], at)
+		if took > p.slow[kind].took {
+			p.slow[kind] = span{at - took, took}
+		}
 		return
 	}
 	if p.bad[kind] == nil {
@@ -276,7 +287,7 @@ func (p *prober) watch(ctx context.Context, client *http.Client) {
 	for ctx.Err() == nil {
 		err := p.watchOnce(ctx, client, watched+version, &version)
 		if ctx.Err() == nil {
-			p.note(kindWatch, cmp.Or(err, errors.New("ended")))
+			p.note(kindWatch, 0, cmp.Or(err, errors.New("ended")))
 		}
 		select {
 		case <-ctx.Done():
@@ -314,7 +325,7 @@ func (p *prober) watchOnce(ctx context.Context, client *http.Client, path string
 			return errors.New("the watch is too old")
 		}
 		*version = event.Object.Metadata.ResourceVersion
-		p.note(kindWatch, nil)
+		p.note(kindWatch, 0, nil)
 	}
 }
 
@@ -323,7 +334,7 @@ func (p *prober) traces(length time.Duration) map[string]trace {
 	defer p.mu.Unlock()
 	result := map[string]trace{}
 	for _, kind := range kinds() {
-		t := trace{OK: len(p.ok[kind]), Errors: p.bad[kind]}
+		t := trace{OK: len(p.ok[kind]), Errors: p.bad[kind], Slowest: p.slow[kind].took, SlowestAt: p.slow[kind].at}
 		for n := range maps.Values(p.bad[kind]) {
 			t.Failed += n
 		}

@@ -25,9 +25,10 @@ const warmUp = 2 * time.Second
 // settle is the time between a system's recovery and the next fault.
 const settle = 2 * time.Second
 
-// forgiven is longer than kuorum's balancers lead no clients to a server that has failed twice (ADR 0029). One
-// that fails again before that has none, and they would notice nothing.
-const forgiven = 21 * time.Second
+// forgiven is the least time between two faults of a server. With less than 20 s kuorum's balancers would lead no clients to
+// it (ADR 0029), and those would notice nothing. A program that has run for less than 30 s would start again later each time,
+// in the end after the probes: a first crash is followed by a start at once, and that takes processors.
+const forgiven = 36 * time.Second
 
 // system is what is compared: a lab, and what leads clients to its API.
 type system struct {
@@ -128,7 +129,7 @@ func (s system) try(ctx context.Context, f fault, config string, p plan) (outcom
 	if err != nil {
 		return outcome{}, err
 	}
-	if s.peer == nil && !pause.For(ctx, time.Until(s.failed[victim].Add(forgiven-warmUp))) {
+	if !pause.For(ctx, time.Until(s.failed[victim].Add(forgiven-warmUp))) {
 		return outcome{}, ctx.Err()
 	}
 	o, err := s.measure(ctx, f, victim, config, p)
