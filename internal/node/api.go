@@ -295,7 +295,7 @@ func (a *Agent) withdraw(ctx context.Context, away time.Duration, stays func(con
 		a.countUntil(withdrawn)
 		a.shutDownPods(inDoubt)
 		if a.server != nil {
-			atOnce(r.Context(), a.yieldVIP, a.yieldLeases)
+			atOnce(r.Context(), a.yieldVIP, a.yieldLeases(withdrawn))
 		}
 		context.AfterFunc(withdrawn, a.tables.Load().Bypass(ctx)) // for pods that containerd has not ended
 		if err := a.supervisor.Hold(withdrawn, "endpoint"); err != nil {

@@ -130,12 +130,12 @@ func (a *Agent) moveLeader(r *http.Request, in agent.LeadOrder) (agent.LeadMoved
 	if in.Program == agent.LeadVIP {
 		return agent.LeadMoved{Leader: in.To}, a.vipServer(balancerControl).Move(r.Context(), in.To)
 	}
-	return a.handOver(r.Context(), in, "handed over by order")
+	return a.handOver(r.Context(), in, "handed over by order", a.supervisor.Restart)
 }
 
 // handOver gives the lead of a program to another server, if it is this one's; why is
 // written down.
-func (a *Agent) handOver(ctx context.Context, o agent.LeadOrder, why string) (agent.LeadMoved, error) {
+func (a *Agent) handOver(ctx context.Context, o agent.LeadOrder, why string, restart supervise.Restarter) (agent.LeadMoved, error) {
 	e, err := a.electionOf(o.Program)
 	if err != nil {
 		return agent.LeadMoved{}, err
@@ -149,7 +149,7 @@ func (a *Agent) handOver(ctx context.Context, o agent.LeadOrder, why string) (ag
 		Self: a.machine.Node.Name, Program: o.Program, Election: e, API: a.server.leases,
 		Restart: func(ctx context.Context, program string, between func(context.Context) error) error {
 			ended = true
-			return a.supervisor.Restart(ctx, program, between)
+			return restart(ctx, program, between)
 		},
 		Standby: func(ctx context.Context) error { return a.callStandby(ctx, o.Program, heir) },
 	}
@@ -192,21 +192,21 @@ func (a *Agent) restartStandby(r *http.Request, in agent.LeadOrder) (nothing, er
 }
 
 // yieldLeads hands over what this server leads before it stops in order: the others
-// would notice within seconds only. What fails is left to them.
+// would notice within seconds only. What fails is left to them. A program that has led stays away until ctx ends.
 func (a *Agent) yieldLeads(ctx context.Context) {
 	if !a.hasHeirs() {
 		return
 	}
 	var api sync.WaitGroup
 	api.Go(func() { a.yieldAPI(ctx) })
-	atOnce(ctx, a.yieldVIP, a.yieldService, a.yieldLeases)
+	atOnce(ctx, a.yieldVIP, a.yieldService, a.yieldLeases(ctx))
 	api.Wait()
 }
 
 // yieldOutdated hands over what those components lead here, before they are replaced. Each starts once more meanwhile.
 func (a *Agent) yieldOutdated(ctx context.Context, components ...string) {
 	if a.hasHeirs() {
-		atOnce(ctx, func(ctx context.Context) { a.yieldLeasesOf(ctx, components, "replaces it") })
+		atOnce(ctx, func(ctx context.Context) { a.yieldLeasesOf(ctx, components, "replaces it", a.supervisor.Restart) })
 	}
 }
 
@@ -226,13 +226,15 @@ func atOnce(ctx context.Context, tasks ...func(context.Context)) {
 	all.Wait()
 }
 
-// yieldLeases hands over the lead of each program that leads here.
-func (a *Agent) yieldLeases(ctx context.Context) {
-	a.yieldLeasesOf(ctx, []string{cluster.SchedulerName, cluster.ControllerManagerName}, "stops")
+// yieldLeases is the task of handing over the lead of each program that leads here, which then stays away until away ends.
+func (a *Agent) yieldLeases(away context.Context) func(context.Context) {
+	return func(ctx context.Context) {
+		a.yieldLeasesOf(ctx, []string{cluster.SchedulerName, cluster.ControllerManagerName}, "stops", a.supervisor.RestartAfter(away))
+	}
 }
 
 // yieldLeasesOf passes over components that elect no leader. What this server does is written down as the reason.
-func (a *Agent) yieldLeasesOf(ctx context.Context, components []string, does string) {
+func (a *Agent) yieldLeasesOf(ctx context.Context, components []string, does string, restart supervise.Restarter) {
 	var all sync.WaitGroup
 	for program, e := range a.machine.Spec.Elections() {
 		if !slices.Contains(components, program) {
@@ -241,7 +243,7 @@ func (a *Agent) yieldLeasesOf(ctx context.Context, components []string, does str
 		all.Go(func() {
 			record, err := lease.Read(ctx, a.server.leases, e)
 			if err == nil && record.Holder() == a.machine.Node.Name {
-				_, err = a.handOver(ctx, agent.LeadOrder{Program: program}, "handed over, since "+a.machine.Node.Name+" "+does)
+				_, err = a.handOver(ctx, agent.LeadOrder{Program: program}, "handed over, since "+a.machine.Node.Name+" "+does, restart)
 			}
 			if err != nil {
 				a.options.Log.Info("a lead is not handed over", "component", program, "reason", err)

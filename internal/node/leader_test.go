@@ -292,10 +292,12 @@ func TestHandOver(t *testing.T) {
 	if err := v.post(t, "cp1", "cp2", order{agent.StandbyPath, agent.LeadOrder{Program: cluster.SchedulerName}, nil}); err != nil || pid("cp2") != leading {
 		t.Errorf("the leader was restarted as a standby: %v", err)
 	}
-	v.agents["cp2"].yieldLeads(t.Context())
-	if e.of() != "cp1_3" {
-		t.Errorf("cp2 is about to stop, and %s leads", e.of())
+	stopping, goesOn := context.WithCancel(t.Context())
+	v.agents["cp2"].yieldLeads(stopping)
+	if await(stopping, 200*time.Millisecond, func() bool { return pid("cp2") != 0 }); e.of() != "cp1_3" || pid("cp2") != 0 {
+		t.Errorf("cp2 is about to stop, %s leads, and its own is process %d", e.of(), pid("cp2"))
 	}
+	goesOn()
 	bothRun()
 	for _, c := range []struct{ outdated, leads string }{{"etcd", "cp1_3"}, {cluster.SchedulerName, "cp2_4"}} {
 		if v.agents["cp1"].yieldOutdated(t.Context(), c.outdated); e.of() != c.leads {

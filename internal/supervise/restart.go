@@ -33,6 +33,22 @@ func (s *Supervisor) Restart(ctx context.Context, name string, between func(cont
 	return between(ctx)
 }
 
+// Restarter is Restart, or what RestartAfter returns.
+type Restarter func(ctx context.Context, name string, between func(context.Context) error) error
+
+// RestartAfter returns a Restart whose process, if between succeeds, is held as by Hold until away ends. That is not waited for,
+// and between must not be nil.
+func (s *Supervisor) RestartAfter(away context.Context) Restarter {
+	return func(ctx context.Context, name string, between func(context.Context) error) error {
+		return s.Restart(ctx, name, func(ctx context.Context) error {
+			if err := between(ctx); err != nil {
+				return err
+			}
+			return s.Hold(away, name)
+		})
+	}
+}
+
 // Hold keeps the process of that name from starting until ctx ends, and all others who hold it have let it go. One that runs is ended
 // as by Restart: Hold returns once it is gone, or with an error when ctx ends first. It fails, and does nothing, while one may run unadopted.
 func (s *Supervisor) Hold(ctx context.Context, name string) error {
