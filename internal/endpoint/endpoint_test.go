@@ -99,6 +99,9 @@ func TestAvoidsDeadBackendUntilItIsBack(t *testing.T) {
 
 	dead.start()
 	b.await(Healthy, dead)
+	b.core.pool.mu.Lock()
+	b.core.pool.members[1].settled = time.Time{} // see TestNewServerSettlesFirst
+	b.core.pool.mu.Unlock()
 	if got := count(b.connectMany(3)); got[dead.name] != 3 {
 		t.Errorf("connections are %v, want all on the empty backend: %+v", got, b.backends())
 	}

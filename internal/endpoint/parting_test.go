@@ -228,6 +228,7 @@ func TestPartsFromOne(t *testing.T) {
 		have("nor when it has been unwell meanwhile", 0, 4)
 		say(0, refused)
 		say(0, ready)
+		pause.For(t.Context(), settleFor)
 		connect(2)
 		have("it is back", 2, 4)
 		for l := range p.members[0].links {

@@ -41,6 +41,8 @@ type Candidate struct {
 	State State
 	// Suspect is set from a failed connect until the next check, while it comes and goes, and while a check takes long.
 	Suspect bool
+	// Settling is set for settleFor after it has started.
+	Settling bool
 	// Slow is set while it has been healthy and owes an answer for longer than a check waits. That it may still count as
 	// Healthy makes it no better than others that are slow: pings are waited for longest. See ADR 0048.
 	Slow bool
@@ -76,21 +78,23 @@ func (c Candidate) rank() int {
 	listens := c.State == Healthy || c.State == Draining
 	switch {
 	case listens && c.Shunned:
-		return 4
-	case listens && c.Slow:
-		return 3
-	case c.State == Healthy && !c.Suspect:
-		return 0
-	case c.State == Healthy:
-		return 1
-	case c.State == Unknown:
-		return 2
-	case c.State == Draining:
-		return 4
-	case c.State == Refused: // Fails at once, and if it does not, it is back.
 		return 5
-	default:
+	case listens && c.Slow:
+		return 4
+	case c.State == Healthy && c.Suspect:
+		return 2
+	case c.State == Healthy && c.Settling:
+		return 1
+	case c.State == Healthy:
+		return 0
+	case c.State == Unknown:
+		return 3
+	case c.State == Draining:
+		return 5
+	case c.State == Refused: // Fails at once, and if it does not, it is back.
 		return 6
+	default:
+		return 7
 	}
 }
 
@@ -217,14 +221,26 @@ func (p *pool) acquire(tried []*member) (m *member, standing context.Context) {
 	return nil, nil
 }
 
+// settleFor is how long a backend is passed over that has just started. It has the fewest connections, and would get all
+// new ones while its caches fill and the rest of its machine starts (ADR 0085).
+const settleFor = 10 * time.Second
+
+// arrive notes a verdict that m is ready, in the state that it had before.
+func (m *member) arrive(before State, now time.Time) {
+	if before != Unknown && m.alive.IsZero() {
+		m.settled = now.Add(settleFor)
+	}
+}
+
 // candidate is m as Order sees it, where a check waits for timeout.
 func (m *member) candidate(now time.Time, timeout time.Duration) Candidate {
 	owes := func(long time.Duration) bool { return !m.owed.IsZero() && now.Sub(m.owed) >= long }
 	return Candidate{
 		Name: m.Name, State: m.state, Connections: m.load,
-		Suspect: m.suspect || now.Before(m.unsteady) || owes(leastLimit),
-		Slow:    owes(timeout),
-		Shunned: m.idle || now.Before(m.leaving),
+		Suspect:  m.suspect || now.Before(m.unsteady) || owes(leastLimit),
+		Settling: now.Before(m.settled),
+		Slow:     owes(timeout),
+		Shunned:  m.idle || now.Before(m.leaving),
 	}
 }
 

@@ -13,6 +13,7 @@ func TestOrder(t *testing.T) {
 	}
 	in := func(name string, state State) Candidate { return Candidate{Name: name, State: state} }
 	suspect := Candidate{Name: "s", State: Healthy, Suspect: true}
+	settling := Candidate{Name: "new", State: Healthy, Settling: true, Connections: 9}
 	tardy := Candidate{Name: "slow", State: Healthy, Slow: true, Connections: 9}
 
 	tests := map[string]struct {
@@ -33,10 +34,10 @@ func TestOrder(t *testing.T) {
 		"state comes first": {
 			candidates: []Candidate{
 				in("down", Down), in("refused", Refused), in("draining", Draining),
-				in("unknown", Unknown), tardy, suspect, healthy("busy", 1000),
+				in("unknown", Unknown), tardy, suspect, settling, healthy("busy", 1000),
 			},
 			local: "down",
-			want:  []string{"busy", "s", "unknown", "slow", "draining", "refused", "down"},
+			want:  []string{"busy", "new", "s", "unknown", "slow", "draining", "refused", "down"},
 		},
 		"nobody healthy is still an order": {
 			candidates: []Candidate{in("a", Down), in("b", Down)}, turn: 1, want: []string{"b", "a"},

@@ -82,7 +82,8 @@ type member struct {
 	fell    time.Time // when it went down last, from being well
 	// unsteady is until when others are tried first, since its link comes and goes.
 	unsteady time.Time
-	load     int // connections, and attempts at one
+	settled  time.Time // the same, since it has just started
+	load     int       // connections, and attempts at one
 	links    map[*link]struct{}
 	// alive is when the last check began that found it ready; zero: none has since it started.
 	alive time.Time
@@ -215,6 +216,9 @@ func (p *pool) apply(m *member, r result, now time.Time) []event {
 		// Every server says then at times that its etcd does not answer, and clients would be sent
 		// from one to the next. It counts from when there are processors again.
 		m.ill = time.Time{}
+	}
+	if r.verdict == ready {
+		m.arrive(before, now)
 	}
 	m.note(r, judged)
 	p.pressAfter(m, before, r.verdict, now)

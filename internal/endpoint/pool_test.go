@@ -299,7 +299,7 @@ func TestSuspectIsCheckedOnceAndPassedOver(t *testing.T) {
 		return accept(ctx, address)
 	}
 	for _, m := range p.members {
-		p.record(t.Context(), m, result{verdict: ready})
+		p.record(t.Context(), m, result{verdict: ready, begun: time.Now()})
 	}
 	for range 5 {
 		if _, err := p.connect(t.Context(), dial); err != nil {
@@ -361,6 +361,40 @@ func TestUnsteadyIsPassedOver(t *testing.T) {
 		gets(4, 5)
 		gets(5, 5)
 	})
+}
+
+// A server that has just started has the fewest connections, and its machine the most to do. One that was only away, or that
+// a new balancer has not asked before, gets its share at once.
+func TestNewServerSettlesFirst(t *testing.T) {
+	for name, tt := range map[string]struct {
+		before []verdict
+		waits  bool
+	}{
+		"restarted":       {[]verdict{ready, refused, unready}, true},
+		"rebooted":        {[]verdict{ready, lost, refused}, true},
+		"first start":     {[]verdict{refused}, true},
+		"first asked":     {nil, false},
+		"away":            {[]verdict{ready, lost}, false},
+		"without an etcd": {[]verdict{ready, ill}, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				p := fakePool(2)
+				p.record(t.Context(), p.members[1], judged(ready))
+				p.members[1].load = 10
+				for _, v := range append(tt.before, ready) {
+					p.record(t.Context(), p.members[0], judged(v))
+				}
+				if m, _ := p.acquire(nil); (m == p.members[1]) != tt.waits {
+					t.Errorf("the first client is led to %s", m.Name)
+				}
+				synctest.Sleep(settleFor)
+				if m, _ := p.acquire(nil); m != p.members[0] {
+					t.Errorf("a later one is led to %s", m.Name)
+				}
+			})
+		})
+	}
 }
 
 func TestRefusalAsksForSignOfLife(t *testing.T) {

@@ -32,7 +32,7 @@ func TestHandshakesMeetAStop(t *testing.T) {
 	patiently(t, 2*time.Minute, func() error {
 		l.awaitReady(t)
 		if longest = slices.Max(l.stopInHandshakes(t)); longest == 0 {
-			return errors.New("no client was led to cp2") // a test before this one may have had it passed over
+			return errors.New("no client was led to cp2")
 		}
 		return nil
 	})
@@ -92,7 +92,7 @@ func keepConnecting(t *testing.T, config *rest.Config, server string) (end func(
 		return nil
 	}
 	t.Cleanup(func() { _ = end() })
-	eventually(t, time.Minute, func() error { // a test before this one may have had it passed over
+	eventually(t, time.Minute, func() error { // it may be passed over at first, see awaitShare
 		if since := first.Load(); since == 0 || last.Load()-since < 3500 {
 			return fmt.Errorf("%s has not served clients for long enough", server)
 		}
@@ -127,18 +127,24 @@ func TestHandshakesOutliveAnAPIServer(t *testing.T) {
 				l.run(t, "fault", "heal", "--all")
 				l.awaitReady(t)
 			})
-			// Connections stay, so it gets its share from now on. A test before this one may have had it passed over, or given it more.
-			eventually(t, 2*time.Minute, func() error {
-				if text, err := whoAnswers(t.Context(), l.clientIn(t, network).RESTClient()); !strings.Contains(text, addressOf(victim)+":") {
-					return errors.Join(fmt.Errorf("no client was led to %s", victim), err)
-				}
-				return nil
-			})
+			l.awaitShare(t, network, victim)
 			end := keepShakingHands(t, l.configIn(t, network, addressOf("cp1")+":6443"))
 			defer end()
 			l.run(t, "fault", fault, victim+"/kube-apiserver")
 		})
 	}
+}
+
+// awaitShare waits until a new client of that network is led to a server. It may be passed over since it has just started, or
+// for what a test before has done to it. Connections stay, so it gets its share from then on.
+func (l *lab) awaitShare(t *testing.T, network podNetwork, server string) {
+	t.Helper()
+	eventually(t, 2*time.Minute, func() error {
+		if text, err := whoAnswers(t.Context(), l.clientIn(t, network).RESTClient()); !strings.Contains(text, addressOf(server)+":") {
+			return errors.Join(fmt.Errorf("no client was led to %s", server), err)
+		}
+		return nil
+	})
 }
 
 // keepShakingHands begins a TLS handshake every 10 ms, and twenty more once end is called. That waits for them; each must succeed.
@@ -180,6 +186,7 @@ func (l *lab) stopInHandshakes(t *testing.T) []time.Duration {
 	t.Helper()
 	network := podNetwork(fmt.Sprintf("/proc/%d/ns/net", l.machine(t, "cp1").PID))
 	config := l.configIn(t, network, addressOf("cp1")+":6443")
+	l.awaitShare(t, network, "cp2")
 	var shaking, asking sync.WaitGroup
 	defer asking.Wait()
 	held, release := context.WithCancel(t.Context())
