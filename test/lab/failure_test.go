@@ -219,9 +219,10 @@ func TestColdStartInAnyOrder(t *testing.T) {
 			t.Errorf("the data is %q", got)
 		}
 	}()
-	l.run(t, "lab", "start", "--wait=false", names[0])
-	l.answering(t, names[0]) // it waits alone
-	l.run(t, "lab", "start", "--wait=false", names[1])
+	for _, name := range names[:2] {
+		l.run(t, "lab", "start", "--wait=false", name)
+		l.answering(t, name)
+	}
 	begin := time.Now()
 	patiently(t, time.Minute, func() error {
 		if r := try(t, "-c", l.name, "kubectl", "--request-timeout=5s", "label", "--overwrite", "configmap", "survivor", "by=two"); r.code != 0 {
