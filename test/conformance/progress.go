@@ -2,6 +2,7 @@ package main
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -90,7 +91,7 @@ type progress struct {
 	rest  []byte // of a line that has not ended
 	ruled bool   // the line before was a ruler
 	title string // the line after the last ruler: a spec's name, when only one runs at a time
-	how   state  // of the spec whose name is in the next line; when several run, it comes last
+	how   string // ginkgo's word for the spec whose name is in the next line; when several run, it comes last
 }
 
 func newProgress(to io.Writer) *progress {
@@ -126,9 +127,9 @@ func (p *progress) line(line string) {
 		p.how = ""
 	// Reports of what an interrupted spec was doing have rulers of their own.
 	case match != nil && (ruled || !strings.HasPrefix(p.title, "[")):
-		p.how = stateOf(match[1])
+		p.how = wordOf(match)
 	case match != nil:
-		p.end(p.title, stateOf(match[1]))
+		p.end(p.title, wordOf(match))
 	case ruled:
 		p.title = line
 	case p.done >= p.total: // the first suite, or another after it
@@ -139,24 +140,24 @@ func (p *progress) line(line string) {
 	}
 }
 
+// wordOf is how a spec has ended, by a match of result.
+func wordOf(match []string) string { return cmp.Or(strings.ToLower(match[1]), string(passed)) }
+
 func stateOf(word string) state {
-	switch word {
-	case "":
-		return passed
-	case "SKIPPED":
-		return skipped
+	if how := state(word); how == passed || how == skipped {
+		return how
 	}
 	return failed // or panicked, timed out, interrupted
 }
 
-func (p *progress) end(title string, how state) {
-	name := beside.ReplaceAllString(title, "")
+func (p *progress) end(title, word string) {
+	name, how := beside.ReplaceAllString(title, ""), stateOf(word)
 	if p.ended[name] != failed { // a namesake may have
 		p.ended[name] = how
 	}
 	p.done++
 	if how == failed {
-		fmt.Fprintln(p.to, "failed:", name)
+		fmt.Fprintln(p.to, word+":", name)
 	}
 	if time.Since(p.told) < 30*time.Second && p.done < p.total {
 		return

@@ -39,12 +39,16 @@ func TestProgress(t *testing.T) {
 
 // TestInterrupted reads the end of one of several specs at a time that was interrupted.
 func TestInterrupted(t *testing.T) {
-	p := newProgress(io.Discard)
+	var told strings.Builder
+	p := newProgress(&told)
 	const ruler = "------------------------------\n"
 	_, _ = p.Write([]byte("Will run 1 of 3 specs\n" + ruler + "SS\n" + ruler + "  Progress Report\n  " + ruler +
 		"• [INTERRUPTED] [2.5 seconds]\n[sig-x] Things [It] should last [sig-x]\n"))
 	if want := (outcomes{"[sig-x] Things should last": failed}); !maps.Equal(p.ended, want) {
 		t.Errorf("got %v", p.ended)
+	}
+	if !strings.HasPrefix(told.String(), "interrupted: [sig-x] Things should last\n") { // nobody should look for a fault in it
+		t.Errorf("it tells %q", told.String())
 	}
 }
 
