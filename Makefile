@@ -17,6 +17,8 @@ lint    = $(go) tool -modfile=tools/go.mod golangci-lint
 real    = $(go) test -count=1 -timeout=10m -tags lab -run='^TestReal'
 # go test -v, and at its end once more what has failed: an hour's log is long.
 summed  = $(go) tool -modfile=tools/go.mod gotestsum --format=standard-verbose --
+# The tests of labs that need the host to themselves for more than a minute (ADR 0086).
+longest = '^Test(FullDisk|EtcdNodes|EtcdGrowsToSeven|HAProxyEndpoint|LoadBalancerServices|GrowAndShrink|PowerCutTakesThePageCache|RotateAuthorities)$$'
 
 help: ## list the targets
 	@sed -n 's/^\([a-z]*\):[^#]*## \(.*\)/  \1\t\2/p' $(MAKEFILE_LIST) | expand -t 15
@@ -36,7 +38,7 @@ up: needs bundle build ## start a cluster of three servers on this machine
 down: build ## end that cluster and remove every trace of it
 	$(kuorum) down kuorum
 
-test: needs bundle build lint unit lab smoke ## everything that must pass, from a fresh clone
+test: needs bundle build lint unit lab smoke ## what must pass, from a fresh clone: all but "long"
 
 # With these flags flanneld's tests reuse what the bundle's build has compiled.
 unit: ## test without a cluster; no root needed
@@ -62,7 +64,11 @@ native:
 	$(real) -p=1 $(addprefix ./internal/,fault tickle handover peerport)
 	$(real) -p=3 $(addprefix ./internal/,vrrp addresspool loadbalancer netpolicy etcd podnet relocation ejection nftable testnet)
 	$(real) ./internal/export
-	$(summed) -count=1 -timeout=80m -tags lab ./test/lab
+	$(summed) -count=1 -timeout=80m -tags lab -skip=$(longest) ./test/lab
+
+long: needs bundle build ## the longest tests with real clusters, as root
+	$(go) run ./cmd/mkbundle needs tests
+	$(summed) -count=1 -timeout=45m -tags lab -run=$(longest) ./test/lab
 
 runner:
 	$(go) run ./cmd/mkbundle needs tests
@@ -96,4 +102,4 @@ bench: ## measure
 clean: ## remove what was built, the bundle too (the Go cache stays)
 	rm -rf bin build internal/bundle/data
 
-.PHONY: help needs bundle build up down test unit race lab emulated native runner smoke conformance lint format check bench clean
+.PHONY: help needs bundle build up down test unit race lab emulated native long runner smoke conformance lint format check bench clean

@@ -14,6 +14,7 @@ import (
 //  2. threeServersBeside and besideShared: two at a time, one on the shared lab and one on a lab of its own.
 //     For those that mostly wait for timers, and hold with their lab's share of the processors.
 //  3. afterShared: on a lab of their own, when the shared one has ended. For those that keep the host busy, or look at it.
+//     One that takes more than a minute there belongs to `make long` (ADR 0086).
 
 // lane is tests that run one after another, in the order in which they were begun.
 type lane struct {
