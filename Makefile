@@ -51,7 +51,7 @@ unit: ## test without a cluster; no root needed
 race: bundle ## the tests of "unit" in this module, under the race detector
 	CGO_ENABLED=1 $(go) test -race -count=1 -timeout=20m ./...
 
-lab: ## test with real clusters, as root
+lab: ## test with real clusters, as root: all but "long"
 	$(go) run ./cmd/mkbundle needs tests
 	$(MAKE) --no-print-directory -j2 abreast=1 emulated native
 
@@ -66,7 +66,7 @@ native:
 	$(real) ./internal/export
 	$(summed) -count=1 -timeout=80m -tags lab -skip=$(longest) ./test/lab
 
-long: needs bundle build ## the longest tests with real clusters, as root
+long: needs bundle build ## the long tests that need this machine to themselves, as root
 	$(go) run ./cmd/mkbundle needs tests
 	$(summed) -count=1 -timeout=45m -tags lab -run=$(longest) ./test/lab
 
