@@ -17,7 +17,7 @@ lint    = $(go) tool -modfile=tools/go.mod golangci-lint
 real    = $(go) test -count=1 -timeout=10m -tags lab -run='^TestReal'
 # go test -v, and at its end once more what has failed: an hour's log is long.
 summed  = $(go) tool -modfile=tools/go.mod gotestsum --format=standard-verbose --
-# The tests of labs that need the host to themselves for more than a minute (ADR 0086).
+# Tests that need a lab of their own and the whole host, for a minute or more (ADR 0086).
 longest = '^Test(FullDisk|EtcdNodes|EtcdGrowsToSeven|HAProxyEndpoint|LoadBalancerServices|GrowAndShrink|PowerCutTakesThePageCache|RotateAuthorities)$$'
 
 help: ## list the targets
